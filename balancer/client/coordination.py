@@ -29,7 +29,8 @@ from balancer.client.tls import Tls
 from balancer.client.users import Users
 from balancer.client.watch import IDLE, Watch, create_request
 from balancer.cluster.store.lock_values import SHARED
-from balancer.cluster.store.requests import WatchFilter
+from balancer.cluster.store.requests import LeaseTimeToLiveRequest, WatchFilter
+from balancer.cluster.store.responses import LeaseTimeToLiveResponse
 
 TIMEOUT = 5.0
 
@@ -141,6 +142,10 @@ class Coordination(Keys, Members, Backups, Users):
         but at least 0.5 s.
         """
         return Lease(self._context, ttl, margin)
+
+    async def time_to_live(self, lease: int) -> LeaseTimeToLiveResponse:
+        """Ask for the whole seconds that are left of any lease. Raises NotReachedError and RefusedError."""
+        return await self._calls.read("/v3/lease/timetolive", LeaseTimeToLiveRequest(lease), LeaseTimeToLiveResponse)
 
     def lock(
         self,

@@ -3,8 +3,8 @@
 A lock alone is not enough: a short job may finish and release the lock before the next machine starts. So the machine
 that has done the job leaves a mark. The other machines find the mark when they get the lock.
 
-A mark ends with its lease or by its timestamp, whichever is first. The lease alone would last too long, because each
-election or restart renews it. A stored mark without a timestamp ends only with its lease.
+The lease of a mark tells its age, so the clocks of the machines may differ. But each election renews the lease. After
+one, only the mark's timestamp is left. A stored mark without a timestamp ends only with its lease.
 """
 
 import time
@@ -15,7 +15,7 @@ import msgspec
 from balancer.client.claim import queue_name
 from balancer.client.coordination import Coordination
 from balancer.client.grant import Grant
-from balancer.client.kv import Text, put
+from balancer.client.kv import Text, get, put
 
 SUFFIX: Final = b".done"
 """The key of the mark is the lock's name plus this suffix. So one permission for a prefix covers lock and mark."""
@@ -25,6 +25,7 @@ class _Mark(msgspec.Struct):
     token: int
     finished: float  # Unix time
     version: int = 1
+    term: int = 0  # of the leader that has granted its lease
 
 
 class Once:
@@ -44,11 +45,16 @@ class Once:
             mark = msgspec.json.decode(stored.value, type=_Mark)
         except msgspec.DecodeError:  # no timestamp
             return True
+        if mark.term and stored.lease:
+            lease = await self._client.time_to_live(stored.lease)
+            if lease.header.raft_term == mark.term:
+                return lease.TTL >= 0 and lease.grantedTTL - lease.TTL <= self._period
         return time.time() - mark.finished < self._period
 
     async def mark(self, grant: Grant) -> None:
         """Mark the job as done. Raises LockLostError, and the exceptions of a change."""
-        value = msgspec.json.encode(_Mark(grant.token, time.time()))
+        term = (await self._client.range(get(self._key))).header.raft_term
+        value = msgspec.json.encode(_Mark(grant.token, time.time(), term=term))
         lease = await self._client.lease(self._period).start()
         try:
             await grant.write(put(self._key, value, lease=lease))

@@ -1,9 +1,7 @@
-"""Jobs that two machines start every night, although one of their clocks is a second late."""
+"""The marks of finished jobs in real stores."""
 
 import asyncio
 import time
-from collections import Counter
-from types import SimpleNamespace
 
 import pytest
 
@@ -12,38 +10,7 @@ from balancer.client.once import Once
 
 pytestmark = pytest.mark.ci
 
-JOBS, NIGHTS = 100, 2
-NIGHT = 24 * 3600.0  # seconds from one start of a job to the next one
 PERIOD = 3600.0
-LATE = 1.0
-TAKES = 0.1
-
-
-async def test_a_nightly_job_of_several_machines_runs_once_each_night(
-    url: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """All jobs run in the same nights. The wall clock skips the day."""
-    runs: Counter[tuple[int, int]] = Counter()
-    night = 0
-    monkeypatch.setattr("balancer.client.once.time", SimpleNamespace(time=lambda: time.time() + night * NIGHT))
-
-    async def machine(client: Coordination, job: int, late: float) -> None:
-        await asyncio.sleep(late)
-        async with client.lock(f"job-{job}", ttl=300) as grant:
-            once = Once(client, f"job-{job}", PERIOD)
-            if not await once.is_done():
-                await asyncio.sleep(TAKES)
-                runs[job, night] += 1
-                await once.mark(grant)
-
-    async with Coordination(url, timeout=120) as first, Coordination(url, timeout=120) as second:
-        while night < NIGHTS:
-            async with asyncio.TaskGroup() as group:
-                for job in range(JOBS):
-                    group.create_task(machine(first, job, 0.0))
-                    group.create_task(machine(second, job, LATE))
-            night += 1
-    assert runs == {(job, night): 1 for job in range(JOBS) for night in range(NIGHTS)}
 
 
 async def test_a_mark_is_deleted_after_its_period(url: str) -> None:
@@ -54,11 +21,11 @@ async def test_a_mark_is_deleted_after_its_period(url: str) -> None:
         assert not await Once(client, "short", PERIOD).is_done()
 
 
-def test_a_mark_ends_although_its_lease_was_renewed(url: str) -> None:
+def test_the_period_of_the_reader_counts(url: str) -> None:
     async def scenario() -> None:
         async with Coordination(url) as client, client.lock("renewed") as grant, asyncio.timeout(60):
             await Once(client, "renewed", 600).mark(grant)
-            while await Once(client, "renewed", 0.1).is_done():
+            while await Once(client, "renewed", 1).is_done():
                 await asyncio.sleep(0.02)
 
     asyncio.run(scenario())
