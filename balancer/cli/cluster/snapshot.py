@@ -21,11 +21,16 @@ from balancer.cluster.storage.backup_file import Backup
 from balancer.cluster.storage.disk import OsDisk
 from balancer.cluster.storage.errors import CorruptError, DirectoryLockedError, IdentityError
 from balancer.cluster.store.new_beginning import jump_to_clock
+from balancer.cluster.store.state_machine import StateMachine
 from balancer.config.model import Config, EmbeddedCluster
+from balancer.daemon.admin.token_files import token_in
 from balancer.daemon.loading.config_file import UnusableFileError, read_without_traffic
 from balancer.daemon.privileges import privileges
 from balancer.disk.atomic_file import replacing
+from balancer.disk.text_encoding import EncodingError
 from balancer.errors import BalancerError, ConfigError
+from balancer.fleet.backup_tokens import fingerprints_in, unreadable_in
+from balancer.fleet.token_watch import TokenWatch
 
 _LOST = (
     "If a majority of the members is lost for ever, stop the member with the newest data (`balancer stop --member`), "
@@ -36,6 +41,12 @@ _WRONG_CLOCK = (
     "tokens may be lower than those of another restore. If `date` is wrong here, correct it, and repeat this command "
     "before you start the member."
 )
+_ADD_TOKEN = (
+    "On each machine, add the backup's token to the token file as its second line, and repeat this command. When the "
+    "cluster works, run `balancer cluster token FILE --finish`. If that token is lost, add --without-token to restore "
+    "the other keys."
+)
+_STORE_AGAIN = "If no balancer has them any more, push the configurations and put the secrets again."
 _CLOCK_SKEW = 60.0  # seconds by which the clocks of two machines may differ without a warning
 
 
@@ -108,6 +119,7 @@ def status(file: str, as_json: bool) -> None:
         "size": size,
         "cluster": f"{backup.cluster_id:x}",
         "members": members,
+        "tokens": fingerprints_in(machine),
     }
     if as_json:
         click.echo(msgspec.json.encode(found))
@@ -122,6 +134,7 @@ def status(file: str, as_json: bool) -> None:
         "last entry": f"index {backup.mark.index} of term {backup.mark.term}",
         "size": _size(size),
         "cluster": f"{backup.cluster_id:x}, with {', '.join(each['name'] for each in members) or 'no members'}",
+        **({"token": " and ".join(found["tokens"])} if found["tokens"] else {}),
         "written by": f"balancer {backup.summary.release}",
     }.items():
         click.echo(f"  {name:<12}{text}")
@@ -130,7 +143,12 @@ def status(file: str, as_json: bool) -> None:
 @snapshot.command("restore")
 @click.argument("file", type=click.Path(exists=True, dir_okay=False))
 @click.argument("config", type=click.Path(dir_okay=False))
-def restore(file: str, config: str) -> None:
+@click.option(
+    "--without-token",
+    is_flag=True,
+    help="Restore FILE although its cluster token is lost. What that token has signed or encrypted stays unreadable.",
+)
+def restore(file: str, config: str, without_token: bool) -> None:
     """Prepare a member for a new cluster that begins with the keys in FILE.
 
     CONFIG is the configuration file of the member. Its data directory must be empty. Run this command for each member
@@ -138,8 +156,14 @@ def restore(file: str, config: str) -> None:
     """
     with _clear_errors(), open(file, "rb") as opened:
         # Check FILE first: if the operator has swapped FILE and CONFIG, this gives the better error message.
-        _backup_in(file, opened)
-        embedded = _use(_loaded(config))
+        backup = _backup_in(file, opened)
+        loaded = _loaded(config)
+        embedded = _founder_in(loaded)
+        if lack := _lack_of_token(read_state(backup), loaded, embedded):
+            if not without_token:
+                raise click.ClickException(f"{lack}. Nothing was restored. {_ADD_TOKEN}")
+            click.echo(f"warning: {lack}. {_STORE_AGAIN}", err=True)
+        _make_data_dir(loaded, embedded)
         try:
             backup = prepare(OsDisk(embedded.data_dir), embedded.name, opened)
         except IdentityError as error:
@@ -259,19 +283,43 @@ def _loaded(path: str) -> Config:
         raise click.ClickException(str(error)) from None
 
 
-def _use(config: Config) -> EmbeddedCluster:
-    """Create the data directory of the member that `config` describes, and return the member's settings.
-
-    If root runs the command, the process first changes to the user of the daemon, so that the directory belongs to this
-    user.
-    """
+def _founder_in(config: Config) -> EmbeddedCluster:
     embedded = None if config.coordination is None else config.coordination.embedded
     if embedded is None:
         raise click.ClickException("the configuration has no member: `coordination.embedded` is missing")
+    address = embedded.members.get(embedded.name)
+    if embedded.join and embedded.automatic and address not in embedded.seeds:
+        raise click.ClickException(
+            f"only the machines in `members` restore a backup, and this one ({address}) is not among them. Start it "
+            "with an empty data directory, and it joins the restored cluster. Or add it to `members` on all machines"
+        )
     if embedded.join:
         raise click.ClickException("a backup founds a new cluster: remove `join: true` from the configuration")
+    return embedded
+
+
+def _lack_of_token(state: StateMachine, config: Config, embedded: EmbeddedCluster) -> str:
+    """Return why the tokens of this machine cannot open a backup, or ""."""
+    own, needed = TokenWatch(embedded.token_file), fingerprints_in(state)
+    if own.problem:
+        raise click.ClickException(own.problem)
+    try:
+        unreadable = unreadable_in(state, own.signers(token_in(config.admin.token_file)))
+    except EncodingError as error:
+        raise click.ClickException(f"{config.admin.token_file}: {error}") from None
+    lacking = [each for each in needed if each not in own.fingerprints]
+    if not unreadable and (not needed or lacking != needed):
+        return ""
+    wanted = f"the cluster token {' or '.join(lacking)}" if lacking else "an earlier cluster token or admin token"
+    if unreadable:
+        wanted += f" for {' and '.join(unreadable)}"
+    present = " and ".join(own.fingerprints) or "none"
+    return f"the backup needs {wanted}, but the cluster token of this machine is {present}"
+
+
+def _make_data_dir(config: Config, embedded: EmbeddedCluster) -> None:
+    """If root runs the command, the process first changes to the user of the daemon, who must own the directory."""
     account = privileges.find_account(config.user, config.group)
     if account is not None and os.geteuid() == 0 and (account.uid, account.gid) != (0, os.getegid()):
         privileges.become(account)
     privileges.make_folder(embedded.data_dir)
-    return embedded

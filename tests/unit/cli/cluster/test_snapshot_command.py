@@ -6,6 +6,7 @@ import socket
 from functools import partial
 from pathlib import Path
 
+import msgspec
 import pytest
 import yaml
 from click.testing import CliRunner, Result
@@ -19,6 +20,9 @@ from balancer.cluster.member.bootstrap import load_origin
 from balancer.cluster.storage.disk import OsDisk
 from balancer.cluster.storage.storage import Storage
 from balancer.cluster.storage.wal_record import Identity
+from balancer.credentials.cluster_token import ClusterToken, Purpose, new_token
+from balancer.fleet.presence.report import Report
+from balancer.fleet.signed_keys import sign
 from tests.support.cluster.coordination_fake import FakeGateway, Reply, refused
 from tests.unit.cluster.store.machine import Machine
 
@@ -97,6 +101,47 @@ def test_a_restore_needs_a_configuration_without_join_and_an_empty_data_director
     assert result.exit_code == 1
     assert f"{tmp_path / 'data'}: " in result.output
     assert "wal-0000000000000000.log" in result.output
+
+
+def with_token(folder: Path, *tokens: str, members: str = "127.0.0.1") -> Path:
+    (folder / "token").touch(0o600)
+    (folder / "token").write_text("\n".join(tokens))
+    member = f"{{members: [{members}], address: 127.0.0.1, data_dir: data, token_file: token}}"
+    (folder / "n1.yaml").write_text(f"coordination: {{embedded: {member}}}")
+    return folder / "n1.yaml"
+
+
+@pytest.mark.parametrize("evidence", ["report", "site"])
+def test_a_backup_needs_its_token_or_an_explicit_word(tmp_path: Path, evidence: str) -> None:
+    old, new, machine = new_token(), new_token(), Machine()
+    token = ClusterToken((old,))
+    if evidence == "report":
+        machine.put(b"/balancer/reports/n1", msgspec.json.encode(Report(release="1", tokens=token.fingerprints)))
+    else:
+        key, content = b"/balancer/shared/history/site", b'{"history":[{"number":1,"digest":"d"}]}'
+        signature = sign(token.keys(Purpose.SIGNING)[0].hex(), key, machine.state.revision + 1, 1, content)
+        machine.put(key, b'{"version":1,"content":%b,"signature":"%b"}' % (content, signature.encode()))
+    backup = tmp_path / "backup"
+    backup.write_bytes(b"".join(backup_of(machine.state, 7, Membership())))
+    named = token.fingerprints[0] if evidence == "report" else "cluster:site"
+    assert (token.fingerprints[0] in snapshot("status", str(backup)).output) == (evidence == "report")
+
+    refusal = snapshot("restore", str(backup), str(with_token(tmp_path, new)))
+    assert refusal.exit_code == 1
+    assert all(words in refusal.output for words in (named, "second line", "--without-token"))
+    assert not (tmp_path / "data").exists()
+
+    forced = snapshot("restore", str(backup), str(with_token(tmp_path, new)), "--without-token")
+    assert (forced.exit_code, "warning: the backup needs" in forced.output) == (0, True)
+    advised = snapshot("restore", str(backup), str(with_token(tmp_path, new, old)))
+    assert (advised.exit_code, "the backup needs" in advised.output) == (0, False)
+
+
+def test_a_machine_that_has_joined_by_starting_is_told_to_do_so_again(backup: Path, tmp_path: Path) -> None:
+    result = snapshot("restore", str(backup), str(with_token(tmp_path, new_token(), members="127.0.0.2")))
+    assert result.exit_code == 1
+    assert "Start it with an empty data directory" in result.output
+    assert "join: true" not in result.output
 
 
 def test_a_file_and_a_configuration_in_the_wrong_order_are_recognised(backup: Path, tmp_path: Path) -> None:
