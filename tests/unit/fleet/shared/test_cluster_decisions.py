@@ -16,7 +16,7 @@ from balancer.admin.authors import Author
 from balancer.admin.changes import NewBackend, OutOfReachError, RefusedChangeError, UncertainChangeError
 from balancer.client.http import Headers
 from balancer.client.kv import TXN
-from balancer.clock import wall
+from balancer.clock import monotonic
 from balancer.config import model
 from balancer.daemon.privileges.runtime_dir import LIVE_CHANGES, SHARED_CHANGES
 from balancer.fleet.decisions import upkeep
@@ -79,7 +79,7 @@ def test_the_end_of_a_decision_leaves_the_cluster_after_a_day(tmp_path: Path, mo
             await only.drain(False)
             await asyncio.sleep(700)
             assert await at_key(store) is not None
-            monkeypatch.setattr(cluster_decisions, "wall", lambda: wall() + 90_000)
+            monkeypatch.setattr(cluster_decisions, "monotonic", lambda: monotonic() + 90_000)
             await asyncio.sleep(700)
             assert (await at_key(store), len(only.live.changes)) == (None, 0)
 
