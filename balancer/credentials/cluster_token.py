@@ -37,6 +37,7 @@ class Purpose(StrEnum):
     ACME = "shared certificates"
     SECRETS = "secret files"
     SHARED = "shared configurations"
+    FLOATING = "floating address"
 
 
 class TokenError(ValueError):

@@ -1,0 +1,4 @@
+"""`floating_address`: one ready balancer holds the address. It needs no majority, and no running member.
+
+`rules` decides, and `heartbeats` signs what the machines tell each other. Both do no I/O.
+"""
