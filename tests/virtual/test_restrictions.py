@@ -174,18 +174,6 @@ def test_they_outlast_a_restart_and_end_while_the_daemon_is_down(tmp_path):
             assert [virtual.ask("/office", source=BAD).status, virtual.ask("/shop").status] == expected
 
 
-def test_a_reload_says_that_a_renamed_route_leaves_its_maintenance(site):
-    def changes(text):
-        site.write(text)
-        return "\n".join(site.run(site.components.reloader.reload()).changes)
-
-    order(site, "maintenance", "shop", "1h")
-    assert "maintenance" not in changes(SITE.replace("name: office", "name: bureau"))
-    renamed = SITE.replace("name: shop", "name: store")
-    assert "route shop: it was removed, so its maintenance no longer applies" in changes(renamed)
-    assert "maintenance" not in changes(renamed)
-
-
 def test_the_commands_and_their_errors(site, monkeypatch):
     def run(*words):
         result = CliRunner().invoke(main, [*words, "--admin", "unix:/virtual"], catch_exceptions=False)

@@ -6,6 +6,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
+from msgspec.structs import replace
+
 from balancer.admin.api import Paths, json_response, reading
 from balancer.admin.change_requests import BadRequestError, author_of, decoded_body
 from balancer.admin.changes import RefusedChangeError
@@ -88,6 +90,8 @@ class RestrictionRequests:
             raise BadRequestError(400, "bad_body", str(error)) from None
         self._live.count_down()
         self._check(order, name)
+        if order.kind == "maintenance" and not order.end and self._live.routes:
+            decision = replace(decision, route=self._live.routes.mark(name))
         outcome = await self._operator.decide(decision, everywhere=order.everywhere, author=author_of(request))
         self._publish()
         await self._workers.until_responsive()  # a worker reads its messages in order

@@ -28,10 +28,11 @@ from balancer.daemon.workers.backend_slots import Address, is_name
 from balancer.disk.saved_json import UnreadableJsonError, version_of
 from balancer.fleet.clock_reading import read_clocks
 from balancer.fleet.countdowns import Countdown
-from balancer.fleet.decisions import descriptions, inherited_drains, untold_renames
+from balancer.fleet.decisions import descriptions, inherited_drains, maintained_routes, untold_renames
 from balancer.fleet.decisions.carrying import carried_to, settled
 from balancer.fleet.decisions.decision import Decision
 from balancer.fleet.decisions.layers import Layers
+from balancer.fleet.decisions.maintained_routes import Routes
 from balancer.fleet.decisions.record import DecisionRecord
 from balancer.fleet.decisions.trial import Trial
 from balancer.fleet.decisions.untold_renames import Site
@@ -92,6 +93,7 @@ class AppliedDecisions:
         self._restrictions_changed: Callable[[], None] = lambda: None
         self._trial: Trial | None = None
         self._file: PoolTable | None = None  # the `file` of the last plan that was used
+        self.routes: Routes | None = None  # those of `_file`
         self._config: Config | None = None  # the configuration of the generation in use
         self._backends: Backends | None = None  # the backends of `_config`
         standings.on_loss(self._backend_lost)
@@ -144,10 +146,13 @@ class AppliedDecisions:
         for name in {each.pool for each in inherited_drains.inherited(kept)}:
             kept, needed = inherited_drains.ended_if_needed(kept, pools[name])
             ended += needed
+        routes = self.routes if is_part and self.routes else Routes(file)
+        kept = routes.placed(kept)
         refusals: dict[str, str] = {}
-        if self._file is not None and not is_part and live:
+        if self._file is not None and self.routes and not is_part and live:
             refusals = untold_renames.untold_renames(Site(live, self._file.pools), Site(kept, pools))
-            ended += descriptions.lost_maintenance(kept, self._file.config, file, wall())
+            refusals |= maintained_routes.untold_moves(live, self.routes, kept, routes, wall())
+            ended += maintained_routes.lost(live, self.routes, kept, routes, wall())
         may_refuse = edit != self.without_trial
         if not may_refuse:  # the cluster has decided on this file, so such decisions wait, as at a start
             kept = replace(kept, removed=kept.removed.difference(refusals))
@@ -183,6 +188,7 @@ class AppliedDecisions:
             self._trial = Trial()
         elif self._trial is not None and plan.edit is None:
             self._trial.record(self.changes, plan.kept)
+        self.routes = Routes(plan.file)
         self._file, self.registered = PoolTable(plan.file), set(plan.registered)
         self._switch_to(plan.kept, plan.ended, [*plan.kept.in_effect, *self._standings.changed_live()])
         if plan.review is not None:
@@ -245,6 +251,7 @@ class AppliedDecisions:
             self.changes = live
             return []
         live, ended = carried_to(live.counted(read_clocks()), self._file.pools, wall())
+        live = self.routes.placed(live) if self.routes else live
         needed = []
         for pool in {each.pool for each in inherited_drains.inherited(live)}:
             live, texts = inherited_drains.ended_if_needed(live, self.written(pool), self._standings.unusable(pool))

@@ -15,6 +15,7 @@ from balancer.config.renames import Address, Place
 type Kind = Literal["backend", "drain", "weight", "block", "maintenance"]
 TIME_MAX = 1e11  # the last Unix time that `datetime` can show, roughly
 type _Time = Annotated[float, msgspec.Meta(ge=0, le=TIME_MAX)]
+type Mark = tuple[str, str, str]  # digests of the match, the listeners and the action of a route
 type Subject = tuple[Kind, str, str, Address | None]
 
 
@@ -29,6 +30,7 @@ class Decision(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     until: _Time | None = None  # in the cluster, only its distance from `at` counts; see `DecisionRecord.dated`
 
     entry: Backend | None = None  # the backend at the time of the decision; None if its writer did not say
+    route: Mark | None = None  # the route of a maintenance at the time of the decision
     was: Place | None = None  # its former names
     is_written: bool = False  # it does not come from the `backends_from` of its pool
     has_moved: bool = False  # the file has given it another address since

@@ -108,15 +108,6 @@ def _drained_name(drain: Decision) -> str:
     return drain.name if drain.address is None else address_text(*drain.address)
 
 
-def lost_maintenance(live: DecisionRecord, before: model.Config, after: model.Config, now: float) -> Iterator[str]:
-    """Routes have no `was`, so a renamed route serves again."""
-    removed = {route.name for route in before.routes}.difference(route.name for route in after.routes)
-    for each in live.restrictions(now):
-        if each.kind == "maintenance" and each.name in removed:
-            advice = "If it was renamed, run `balancer maintenance` for its new name"
-            yield f"{each.title}: it was removed, so its maintenance no longer applies. {advice}"
-
-
 def silent_servers(live: DecisionRecord) -> list[str]:
     return [f"pool {record.pool}: {record.warning()}" for record in live.deployed.values() if record.silent]
 
