@@ -11,10 +11,12 @@ class Override(msgspec.Struct, frozen=True):
     pool: str  # "" for a block or maintenance
     text: str
     remedy: str
+    aim: str = "go back"  # of the remedy; "back" is always what served just before
+    differs: bool = True  # False for a block, of which the file says nothing
 
     def __str__(self) -> str:
         text = f"pool {self.pool}: {self.text}" if self.pool else self.text
-        return f"differs from the file: {text}. To go back: {self.remedy}"
+        return f"{'differs from the file' if self.differs else 'in force'}: {text}. To {self.aim}: {self.remedy}"
 
 
 def command(*words: str) -> str:

@@ -18,8 +18,18 @@ KEPT: Final = 20  # versions of one name
 _BASE = re.compile(r"^[ \t]*# balancer base: (\S+) version ([0-9]{1,18}) \(([0-9a-f]{12})\)[ \t\r]*$\n?", re.MULTILINE)
 
 
+class Replacement(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A deployment has put `deployed` in place of the addresses `written`. Both are empty if they are too many."""
+
+    written: tuple[str, ...] = ()
+    deployed: tuple[str, ...] = ()
+
+
 class Version(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """An entry of the history. `digest` is the SHA-256 of the text. `restores` is the target of a rollback."""
+    """An entry of the history. `digest` is the SHA-256 of the text. `restores` is the target of a rollback.
+
+    `before` has the deployments that overrode the version before this one when it was replaced, by pool.
+    """
 
     number: int
     digest: str
@@ -27,6 +37,7 @@ class Version(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     author: str
     restores: int = 0
     message: str = ""
+    before: dict[str, Replacement] = {}
 
 
 class Base(NamedTuple):
@@ -55,21 +66,35 @@ def with_base(text: str, name: str, version: Version) -> str:
 
 
 class Shared(msgspec.Struct, frozen=True, kw_only=True):
-    """One version, and the history with the newest entry last. `note` says if these are only the saved ones."""
+    """One version, and the history with the newest entry last. `note` says if these are only the saved ones.
+
+    `deployments` override the configuration in use at the balancer that answers, by pool.
+    """
 
     name: str
     number: int
     text: str
     history: list[Version]
     note: str = ""
+    deployments: dict[str, Replacement] = {}
 
     @property
     def version(self) -> Version:
         return next(each for each in self.history if each.number == self.number)
 
+    def ended_deployments(self) -> dict[str, Replacement]:
+        """Return those without which this version would now bring back servers that had been replaced."""
+        following = next((each.before for each in self.history if each.number > self.number), {})
+        lasting = {pool: set(each.written) for pool, each in self.deployments.items()}
+        return {
+            pool: each
+            for pool, each in following.items()
+            if not (each.written and lasting.get(pool, set()).issuperset(each.written))
+        }
+
 
 class PushRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
-    """Either `text` is the new version, or `restores` is the number of an earlier one.
+    """`text` is the new version. `restores` is the number of an earlier one, which is the default for `text`.
 
     `may_be_unused` allows a name that no running balancer includes, although they include others.
     """

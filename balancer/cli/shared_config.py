@@ -32,6 +32,7 @@ from balancer.admin.shared_config import (
 )
 from balancer.cli.cluster.guesses import HintingGroup
 from balancer.cli.decision_options import message_option
+from balancer.cli.deployed_text import with_deployed
 from balancer.cli.local_daemons import NoDaemonError
 from balancer.cli.running_daemon import (
     REFUSED,
@@ -129,19 +130,46 @@ def push(
 def rollback(daemon: RunningDaemon, words: tuple[str, ...], message: str, dry_run: bool, force: bool) -> None:
     """Push an earlier version again, as a new version. Without VERSION, each rollback goes one version further back.
 
+    If a deployment had replaced servers of that version, the new one names the deployed servers instead.
     Exit status: 0 done; 1 refused, rolled back, or stored but not seen in use everywhere; 2 no daemon reached.
     """
     name, (number,) = _parsed(words, 1)
     current = _fetch(daemon, name)
     base = 0 if number else current.number  # two colleagues who roll back at once must not go back two versions
     number = number or rollback_target(current)
-    request = PushRequest(name=current.name, restores=number, dry_run=dry_run, force=force, may_be_unused=True)
+    text = _with_ended_deployments(daemon, current, number)
+    request = PushRequest(
+        name=current.name, text=text, restores=number, dry_run=dry_run, force=force, may_be_unused=True
+    )
     ended = _push(daemon, request, f"version {number}", message, base=base)
     if ended.summary.startswith("refused by"):
-        file = f"{current.name}.yaml"
-        show = shlex.join(["balancer", "config", "show", current.name, str(number), *daemon_options()]) + f" > {file}"
-        print_notes([f"to edit that version, run `{show}`. Then push {file} with --base {current.number}"])
+        print_notes([_way_to_edit(current, number)])
     exit_unless_done(ended)
+
+
+def _with_ended_deployments(daemon: RunningDaemon, current: Shared, number: int) -> str:
+    """Return the text of a version with the servers that were in use with it, or "" if it names these."""
+    if not any(each.before for each in current.history):
+        return ""
+    target = _fetch(daemon, current.name, number)
+    text = target.text
+    for pool, each in target.ended_deployments().items():
+        servers = f"{', '.join(each.deployed) or 'other servers'} in place of {', '.join(each.written) or 'its own'}"
+        fact = printable(f"with version {number}, pool {pool} was deployed to {servers}")
+        try:
+            text = with_deployed(text, pool, each)
+        except ValueError:
+            if not any(word in text for word in (pool, *each.written)):  # the pool is from another file
+                continue
+            raise RefusedError(f"{fact}, so nothing was changed; {_way_to_edit(current, number)}") from None
+        print_notes([f"{fact}, so the new version names the deployed servers"])
+    return "" if text == target.text else text
+
+
+def _way_to_edit(current: Shared, number: int) -> str:
+    file = f"{current.name}.yaml"
+    show = shlex.join(["balancer", "config", "show", current.name, str(number), *daemon_options()]) + f" > {file}"
+    return f"to edit that version, run `{show}`. Then push {file} with --base {current.number}"
 
 
 @command.command("show")
@@ -179,21 +207,30 @@ def history(daemon: RunningDaemon, name: str, as_json: bool) -> None:
 def diff(daemon: RunningDaemon, words: tuple[str, ...], name: str | None) -> None:
     """Show how FILE differs from the current version, or from VERSION.
 
-    Without FILE, compare two versions. The default is the last change. Exit status: 0 also if they differ.
+    Without FILE, compare two versions. The default is the last change. A note names each deployment in force.
+    Exit status: 0 also if they differ.
     """
     if words and _is_file(words[0]):
         file = Path(words[0])
         name, (number,) = _parsed((_name_for(file, name), *words[1:]), 1)
         new_title, new_text = str(file), without_base(_text_of(file))
         old = _fetch(daemon, name, number) if number else _current_or_empty(daemon, name)
+        _note_deployments(old)
     else:
         name, (first, second) = _parsed((name, *words) if name else words, 2)
         new = _fetch(daemon, name, second)
         new_title, new_text = _title(new), new.text
+        _note_deployments(new)
         old = _fetch(daemon, new.name, first or _previous(new))
     lines = difflib.unified_diff(old.text.splitlines(), new_text.splitlines(), _title(old), new_title, lineterm="")
     for line in lines:
         click.echo("\t".join(map(printable, line.split("\t"))))
+
+
+def _note_deployments(shared: Shared) -> None:
+    for pool, each in shared.deployments.items():
+        servers = f"{', '.join(each.deployed) or 'no server'} in place of {', '.join(each.written) or 'none'}"
+        print_notes([printable(f"a deployment overrides the configuration in use: pool {pool} has {servers}")])
 
 
 def _current_or_empty(daemon: RunningDaemon, name: str) -> Shared:

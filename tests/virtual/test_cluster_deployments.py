@@ -310,10 +310,13 @@ def test_the_printed_way_back_has_the_scope_of_the_deployment(fleet: Fleet) -> N
         overrides = first.virtual.components.operator.overrides
         assert first.deploy("127.0.0.1:81") == 0
         assert paste(first, overrides()[0].remedy) == 0
+        assert first.addresses() == [GREEN]
         assert first.said(f"is still {GREEN}")
         assert first.deploy("127.0.0.1:82", "--cluster") == 0
         assert paste(first, overrides()[0].remedy) == 0
-        assert len(keys(first, HISTORY)) == 3
+        assert first.addresses() == [GREEN]
+        assert paste(first, overrides()[0].remedy.partition("To return to the file")[2]) == 0
+        assert len(keys(first, HISTORY)) == 4
     assert at_new_machine(fleet) == [BLUE]
 
 

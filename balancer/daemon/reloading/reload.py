@@ -14,6 +14,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 import msgspec
 
 from balancer.admin.changes import STOPPING, ReloadResult, TransientRefusal, UnknownBackendError
+from balancer.admin.overrides import Override
 from balancer.clock import monotonic
 from balancer.config.model import Config, Pool
 from balancer.config.model.pool_table import PoolTable
@@ -31,7 +32,7 @@ from balancer.daemon.reloading.gather import Gatherer
 from balancer.daemon.reloading.generation import Generation
 from balancer.daemon.reloading.inputs import Cause, Change, Proposal
 from balancer.daemon.reloading.plan import Target, pool_changes_in_words
-from balancer.daemon.saved_state.applied_decisions import Edit
+from balancer.daemon.saved_state.applied_decisions import Edit, LivePlan
 from balancer.daemon.secret_files import use_secrets
 from balancer.daemon.workers.backend_slots import is_name
 from balancer.telemetry import events
@@ -292,7 +293,7 @@ class Reloader:
         plan = decide(self.generation, inputs, self._applier.room)
         await asyncio.sleep(0)  # with a large configuration, each step takes tens of milliseconds
         if change.cause.is_dry:
-            overrides = self._gatherer.live.overrides(plan.target.live)
+            overrides = self._overrides(plan.target.live)
             return ReloadResult(True, self.in_use.number, plan.words, list(plan.warnings), overrides)
         await self._applier.apply(plan, is_reload=change.cause is Cause.RELOAD)
         self._log_change(plan.words, began)
@@ -300,9 +301,7 @@ class Reloader:
             log.warning(events.SESSIONS_LOST, problems=_shortened(list(plan.lost_sessions)))
         self._use(plan.target)
         self._settling.settle()
-        result = ReloadResult(
-            True, self.in_use.number, plan.words, list(plan.warnings), self._gatherer.live.overrides()
-        )
+        result = ReloadResult(True, self.in_use.number, plan.words, list(plan.warnings), self._overrides())
         if change.cause is Cause.RELOAD:
             self._included = inputs.file.included
             self.texts = proposal.file.texts
@@ -349,9 +348,12 @@ class Reloader:
         self._log_overrides()
         self._on_result(result)
 
+    def _overrides(self, plan: LivePlan | None = None) -> list[Override]:
+        return [each for each in self._gatherer.live.overrides(plan) if each.differs]
+
     @contained("reload")
     def _log_overrides(self) -> None:
-        if overrides := self._gatherer.live.overrides():
+        if overrides := self._overrides():
             log.warning(events.FILE_OVERRIDDEN, overrides=_shortened([str(each) for each in overrides]))
 
     @contained("reload")

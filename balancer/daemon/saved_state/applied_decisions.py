@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from balancer.admin.changes import UnknownBackendError
 from balancer.admin.overrides import Override
 from balancer.admin.problems.kinds import Problem
+from balancer.admin.shared_config import Replacement
 from balancer.admin.status import address_text
 from balancer.clock import wall
 from balancer.config.model import Backend, Config, Pool
@@ -365,6 +366,9 @@ class AppliedDecisions:
         """Return what differs from the file now, or after `plan`."""
         changes, file = (self.changes, self._file) if plan is None else (plan.kept, PoolTable(plan.file))
         return [] if file is None else list(descriptions.overrides(changes, file.pools, wall()))
+
+    def replacements(self, *, with_local: bool) -> dict[str, Replacement]:
+        return descriptions.replacements(self.changes, self.written_pools, with_local=with_local)
 
     # ---- the file
 

@@ -166,11 +166,16 @@ class Deployed(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
             text += f"; the deployment lasts until you remove {listed(anchors)} from the file"
         if ignored := sorted(self._serving_in(pool).intersection(addresses_of(pool.backends)).difference(named)):
             text += f"; weight 0 or `backup` has no effect for {listed(ignored)}"
-        if not named:
-            return Override(pool.name, text, f"{DISCARD_ALL}, at each balancer" if self.everywhere else DISCARD_ALL)
-        addresses = (address_text(*address) for address in named)
-        deploy = command("deploy", pool.name, *addresses, *scope_words(self.everywhere))
-        return Override(pool.name, text, deploy if self.everywhere else f"{deploy}, or {DISCARD_ALL}")
+        scope = scope_words(self.everywhere)
+        if named:
+            deploy = command("deploy", pool.name, *(address_text(*address) for address in named), *scope)
+            to_file = deploy if self.everywhere else f"{deploy}, or {DISCARD_ALL}"
+        else:
+            to_file = f"{DISCARD_ALL}, at each balancer" if self.everywhere else DISCARD_ALL
+        if not self.former:
+            return Override(pool.name, text, to_file, aim="return to the file")
+        back = f"{command('deploy', pool.name, '--back', *scope)}, for {listed(addresses_of(self.former))}"
+        return Override(pool.name, text, f"{back}. To return to the file: {to_file}")
 
     def in_words(self) -> str:
         return " ".join(["deploy", self.pool, *(address_text(*address) for address in addresses_of(self.backends))])

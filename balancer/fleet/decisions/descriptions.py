@@ -4,8 +4,11 @@ import math
 from collections.abc import Iterable, Iterator, Mapping
 from urllib.parse import quote
 
+from msgspec.structs import replace
+
 from balancer.admin.deployments import scope_words
 from balancer.admin.overrides import Override, command
+from balancer.admin.shared_config import Replacement
 from balancer.admin.status import address_text, time_text
 from balancer.config import model
 from balancer.config.schema.scalars import shown
@@ -22,7 +25,8 @@ def words(live: DecisionRecord, file: Mapping[str, model.Pool], now: float = 0.0
     for pool in replaced_pools(live, file):
         yield from _deployed(live.deployed[pool], file[pool])
     for decision in _listed(live, now):
-        yield f"{decision.title}: {_described(decision, live)}"
+        if decision.kind != "block":
+            yield f"{decision.title}: {_described(decision, live)}"
 
 
 def _deployed(record: Deployed, pool: model.Pool) -> Iterator[str]:
@@ -49,7 +53,24 @@ def overrides(live: DecisionRecord, file: Mapping[str, model.Pool], now: float) 
     for decision in _listed(live, now):
         title = f"backend {decision.name}" if decision.pool else decision.title
         remedy = way_back(decision, live) if decision.is_on else _repetition(live.of_cluster[decision.subject], now)
-        yield Override(decision.pool, f"{title}: {_described(decision, live)}", remedy)
+        override = Override(decision.pool, f"{title}: {_described(decision, live)}", remedy)
+        if decision.kind == "block":
+            override = replace(override, aim="end it" if decision.is_on else "block it here too", differs=False)
+        yield override
+
+
+def replacements(live: DecisionRecord, file: Mapping[str, model.Pool], *, with_local: bool) -> dict[str, Replacement]:
+    """Return what finished deployments make of the file, by pool."""
+    found = {}
+    for name in replaced_pools(live, file):
+        deployed, pool = live.deployed[name], file[name]
+        brought = addresses_of(deployed.brought_into(pool))
+        written = sorted(
+            {*addresses_of(deployed.replaced_in(pool)), *set(brought).intersection(addresses_of(pool.backends))}
+        )
+        if deployed.everywhere or with_local:
+            found[name] = Replacement(*(tuple(address_text(*each) for each in side) for side in (written, brought)))
+    return found
 
 
 def _listed(live: DecisionRecord, now: float) -> Iterator[Decision]:

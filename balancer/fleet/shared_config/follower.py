@@ -101,6 +101,7 @@ class Follower:
         self._reloader = reloader
         self._operator = operator
         self._live = live
+        self.replacements = live.replacements
         self._deployments = deployments
         self._lost_pools = lost_pools
         self._counted = counted

@@ -122,6 +122,7 @@ class SharedConfigRequests:
         complaint = current.complaint(name) if is_fresh else "the cluster does not answer"
         note = complaint and f"this is what {self._link.name} has seen last; {complaint}"
         shared = Shared(name=name, number=copy.number, text=copy.text, history=list(copy.history), note=note)
+        shared = replace(shared, deployments=self.follower.replacements(with_local=True))
         if number in (0, copy.number):
             return shared
         version = next((each for each in copy.history if each.number == number), None)
@@ -206,7 +207,7 @@ class SharedConfigRequests:
             raise RefusedChangeError(
                 "versions are signed; set `admin.token_file`, with one token at all balancers, or use a cluster token"
             )
-        if wanted.restores:
+        if not wanted.text.strip():
             wanted = replace(wanted, text=(await self._version(wanted.name, wanted.restores)).text)
         author = self._author_of(request, wanted.author)
         current = self.follower.current
@@ -218,6 +219,7 @@ class SharedConfigRequests:
             base=base,
             known=current.copies.get(wanted.name),
             stored=current.store_of(wanted.name, tokens.full),
+            deployments=self.follower.replacements(with_local=len(self._nodes.running) == 1),
         )
         return self._start(rollout, wanted, tokens)
 
@@ -293,8 +295,8 @@ def _number_in(request: Request, key: str) -> int:
 def _validate(wanted: PushRequest) -> None:
     if not NAME.fullmatch(wanted.name):
         raise BadRequestError(400, "bad_body", f"{shown(wanted.name)} is no name; {NAME_RULE}")
-    if bool(wanted.text.strip()) == bool(wanted.restores):
-        raise BadRequestError(400, "bad_body", "a push has either a `text` that is not empty, or `restores`")
+    if not wanted.text.strip() and not wanted.restores:
+        raise BadRequestError(400, "bad_body", "a push has a `text` that is not empty, or `restores`")
     if len(wanted.text.encode()) > TEXT_MAX:
         raise BadRequestError(413, "body_too_large", f"a text has at most {TEXT_MAX:,} bytes; use several names")
 

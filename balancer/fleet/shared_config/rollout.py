@@ -13,10 +13,11 @@ from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
+from itertools import accumulate
 from typing import Final
 
 from balancer.admin.authors import Author
-from balancer.admin.shared_config import ANOTHER_PUSH, Base, Conflict, Push, PushRequest, Result, Version
+from balancer.admin.shared_config import ANOTHER_PUSH, Base, Conflict, Push, PushRequest, Replacement, Result, Version
 from balancer.admin.status import time_text
 from balancer.admin.tokens import Tokens
 from balancer.client.coordination import Coordination
@@ -38,6 +39,7 @@ _CLUSTER_WITHIN: Final = 10.0
 _SETTLED_WITHIN: Final = 60.0
 _REPORTED_WITHIN: Final = 5.0
 _LOOK_EVERY: Final = 0.1
+_ADDRESSES_MAX: Final = 500  # in one entry of the history, whose entries share a key
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -59,7 +61,7 @@ class Rollout:
     """`known` is the last version that this balancer has verified. It continues a history whose signature is lost.
 
     `decision` is the text for `balancer history`, if the request does not tell it. `put_secrets` are the names of
-    the secrets that the push puts.
+    the secrets that the push puts. `deployments` override the version that it replaces.
     """
 
     def __init__(
@@ -74,6 +76,7 @@ class Rollout:
         stored: StoredVersions | None = None,
         decision: str = "",
         put_secrets: tuple[str, ...] = (),
+        deployments: Mapping[str, Replacement] = {},
     ) -> None:
         self.push = Push(id=secrets.token_hex(8))
         self.is_cancelled = False
@@ -90,6 +93,7 @@ class Rollout:
         self.listing = "`balancer secret list`" if self._is_secrets else "`balancer config history`"
         self._tried: list[str] = []
         self._put_secrets = put_secrets
+        self._deployments = deployments
         self._used_secrets: set[str] = set()
         self._is_committing = False
 
@@ -252,6 +256,7 @@ class Rollout:
                 author=author.by,
                 restores=request.restores,
                 message=author.message,
+                before=_bounded(self._deployments) if history else {},
             )
             history += (version,)
         action = f"rollback {request.name} {request.restores}" if request.restores else f"push {request.name}"
@@ -313,6 +318,14 @@ class Rollout:
 
     def _end(self, result: Result, summary: str) -> None:
         self.push.result, self.push.summary = result, summary
+
+
+def _bounded(deployments: Mapping[str, Replacement]) -> dict[str, Replacement]:
+    totals = accumulate(len(each.written) + len(each.deployed) for each in deployments.values())
+    return {
+        pool: each if total <= _ADDRESSES_MAX else Replacement()
+        for (pool, each), total in zip(deployments.items(), totals, strict=True)
+    }
 
 
 def _described(version: Version) -> str:
