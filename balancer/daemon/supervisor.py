@@ -46,6 +46,7 @@ from balancer.daemon.processes.task_failures import crash
 from balancer.daemon.processes.worker_process import RefusedError, WorkerError
 from balancer.daemon.starting.announcement import print_addresses, tell_commands
 from balancer.daemon.starting.opened import Opened
+from balancer.daemon.succession import Succession
 from balancer.daemon.workers import log_rotation
 from balancer.daemon.workers.in_flight_report import InFlightReport
 from balancer.daemon.workers.shared_memory import SlotsExhaustedError
@@ -102,12 +103,11 @@ class Supervisor:
         self._stop = StopRequest()
         self._replaced: asyncio.Future[tuple[Successor, InFlightReport]] = asyncio.Future()  # when a successor serves
         self._confirming: asyncio.Task[str] | None = None  # waits for the successor's member
-        self._is_sole_daemon = asyncio.Event()  # set when no other daemon uses the admin address
         # A reload waits for the end of our start, or of a successor's. Without a supervisor, nobody watched the file.
         self._reload_pending = replaced is not None and config.watch
         self._tasks: set[asyncio.Task[Any]] = set()
         self._watching: asyncio.Task[None] | None = None
-        self._member_task: asyncio.Task[None] | None = None
+        self._lifeline = -1
         _, self._admin_url = opened.admin.announced[0]
         self._components = Components(
             config,
@@ -116,9 +116,10 @@ class Supervisor:
             has_predecessor=predecessor is not None,
             reload=self._reload_later,
             upgrade=self.upgrade,
+            on_texts=self._keep_texts,
+            lifeline=lambda: self._lifeline,
         )
         self._workers, self._reloader = self._components.workers, self._components.reloader
-        self._reloader.on_texts = self._keep_texts
         self._view, self._member = self._components.view, self._components.member
         tls = self._components.admin_tls
         self._admin = AdminServers(self._components.admin_api, None if tls is None else tls.settings)
@@ -139,7 +140,7 @@ class Supervisor:
         asyncio.get_running_loop().set_exception_handler(self._components.failures)
         self._install_signals()
         self._keeper.watch()
-        self._workers.lifeline = self._keeper.open_lifeline()
+        self._lifeline = self._keeper.open_lifeline()
         self._in_background(keep_running("heartbeat", self._heartbeat.run))
         began = monotonic()
         self._in_background(keep_running("traces", self._components.traces.run))  # also while we retire
@@ -158,8 +159,7 @@ class Supervisor:
             self._reloader.close()
             self._workers.kill()
             await self._workers.end(_KILLED_WITHIN)
-            await self._components.functions.close()
-            self._components.providers.close()
+            await self._components.parts.close()
             await self._end_member()
             await self._admin.close()
             await self._stop.unless_at_once(self._components.traces.finish())
@@ -176,15 +176,14 @@ class Supervisor:
         for listening in self._admin_bindings.of_slot(0):
             await self._admin.start(listening)
         tell_commands(self._runtime, self._admin_url, self._config_path, self._config, self._state_folder.path)
-        self._is_sole_daemon.set()
+        self._components.parts.sole.set()
 
     def _enter(self, phase: Phase) -> None:
         self.phase = phase
-        self._view.ready = phase >= Phase.TAKING_OVER  # probes may be waiting already when the admin address opens
-        self._view.has_successor = phase is Phase.RETIRING
+        ready = phase >= Phase.TAKING_OVER  # probes may be waiting already when the admin address opens
+        self._view.show_phase(ready=ready, draining=phase > Phase.SERVING, has_successor=phase is Phase.RETIRING)
         if phase > Phase.SERVING:
             self._heartbeat.resign()
-            self._view.draining = True
             self._reloader.end_reloads()
 
     async def _run(self) -> int:
@@ -223,52 +222,42 @@ class Supervisor:
     async def _start(self) -> None:
         is_upgrade = self._predecessor is not None
         await self._reloader.start(self._config, self._files, self._workers.slots, is_upgrade=is_upgrade)
-        self._watching = asyncio.create_task(self._components.run(self._is_sole_daemon))
+        self._watching = asyncio.create_task(self._components.run())
         if self._lost_supervisor is not None:
-            self._start_member()
+            self._member.start()
             await self._components.health.until_all_checked(_FIRST_CHECKS_WITHIN)
             await self._workers.start()
             self._enter(Phase.TAKING_OVER)
             await self._take_sole_resources()  # last, because the orphans still need the files of sockets if we fail
         elif self._predecessor is None:
-            self._start_member()
+            self._member.start()
             if self._components.stored_deployments is not None:
                 await self._components.stored_deployments.begin()
             await self._workers.start()
         else:
             await self._replace_predecessor(self._predecessor)
             await self._take_sole_resources()
-            self._start_member()
-
-    def _start_member(self) -> None:
-        if self._member is not None:
-            self._member_task = asyncio.create_task(keep_running("member", self._member.run))
-        else:
-            self._state_folder.member_data_dir.save(None)
+            self._member.start()
 
     async def _end_member(self) -> None:
         """End the cluster member. In an ordinary stop, the member works until all workers have ended."""
         if self._components.coordination is not None:
             await self._components.coordination.close()
-        if self._member is None:
-            return
-        await self._member.stop()
-        self._member.close()
-        if self._member_task is not None:
-            self._member_task.cancel()
+        await self._member.end()
 
     # ---- handover between two supervisors
 
     async def _replace_predecessor(self, predecessor: Predecessor) -> None:
         """Start our workers while the predecessor serves. When all of them are ready, replace the predecessor."""
-        self._components.receive_from(predecessor)
+        succession = Succession(self._components)
+        succession.listen_to(predecessor)
         starting = asyncio.ensure_future(self._workers.start())
         prepared = asyncio.ensure_future(self._workers.all_prepared())
         await first_of(starting, prepared)
         if starting.done():
             prepared.cancel()
             starting.result()  # this raises the error that prevented the start of the workers
-        self._components.inherit(await predecessor.prepared(self._bindings.http3.groups.values()))
+        succession.take_over(await predecessor.prepared(self._bindings.http3.groups.values()))
         self._workers.let_accept()
         self._enter(Phase.TAKING_OVER)
         await starting
@@ -312,10 +301,10 @@ class Supervisor:
                 self._reload_pending = False
                 self._in_background(self._reloader.reload_persistently())
             raise
-        self._components.metrics.connect(successor)
+        self._components.metrics.relay_to(successor)
         self._admin.stop_accepting()  # the next command must wait for the successor, because we would refuse it
         self._replaced.set_result((successor, report))
-        if self._member is not None:
+        if self._member.process is not None:
             self._confirming = asyncio.create_task(self._failure_of_member(successor))
             if failure := await self._confirming:
                 log.error(events.UPGRADE_INCOMPLETE, error=failure)
@@ -340,7 +329,7 @@ class Supervisor:
         if self._components.coordination is not None:
             await self._components.coordination.drained_work.announce_successor()
         with contained("statistics"):
-            await successor.pass_on(self._components.past())
+            await successor.pass_on(past for part in self._components.parts.all for past in part.hand_over())
         await self._let_go(keep_folder=successor.has_folder)
         with contained("statistics"):
             self._components.metrics.send_totals()
@@ -419,7 +408,7 @@ class Supervisor:
             log.error(events.SUPERVISOR_REPLACED, cause=lost.cause, number=lost.number)
         elif self._runtime.after_crash:
             log.warning(events.DAEMON_RECOVERED)
-        member = None if self._member is None else self._member.url
+        member = None if self._member.process is None else self._member.process.url
         count = print_addresses(self._bindings.announced, member, self._admin_bindings.announced)
         self._keeper.ready(f"version {__version__} serves, {count} addresses")
 

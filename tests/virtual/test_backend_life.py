@@ -114,7 +114,7 @@ class Registered(Source):
 
     def publish(self) -> None:
         backends = [backend_of("ours", f"{host}:80".encode()) for host in self.hosts[1:]]
-        self.virtual.components._found.replace("app", backends)
+        self.virtual.components.sources.found.replace("app", backends)
 
 
 class Kubernetes(Registered):
@@ -122,7 +122,7 @@ class Kubernetes(Registered):
         conditions = {"ready": OURS in self.hosts}
         pod = {"addresses": [OURS], "conditions": conditions, "targetRef": {"name": "ours", "uid": self.uid}}
         slices = [msgspec.convert(slice_of(pod, ports=[{"port": 80}]), Slice)]
-        self.virtual.components._found.replace("app", select(slices, KubernetesService(service="shop")).backends)
+        self.virtual.components.sources.found.replace("app", select(slices, KubernetesService(service="shop")).backends)
 
 
 class Docker(Source):
@@ -200,7 +200,7 @@ def test_what_ends_the_settings_of_an_absent_pod(
         case "reload":
             virtual.reload(source.text.replace("2s", "3s"))
         case "restart":
-            virtual.components._live.changes = virtual.components._live._read(())
+            virtual.components.decisions.changes = virtual.components.decisions._read(())
         case "undrain":
             source.change(state="active")
         case "new pod":
@@ -215,7 +215,7 @@ def test_a_drain_that_was_saved_without_a_uid_holds(virtual: VirtualDaemon, monk
     source = Kubernetes(virtual, monkeypatch)
     change = {"pool": "app", "entry": {"name": "ours", "host": OURS, "port": 80}, "drained": True}
     saved = msgspec.json.encode({"version": 1, "changes": [change], "added": []})
-    virtual.components._live.changes = old_formats.decisions(saved)
+    virtual.components.decisions.changes = old_formats.decisions(saved)
     source.set(present=True)
     assert source.share() == 0
 
@@ -240,7 +240,7 @@ def test_one_address_of_a_name_drains(virtual: VirtualDaemon, monkeypatch: pytes
     virtual.backend(source.name).crash()
     virtual.advance(6.0)
     assert virtual.admin("/api/v1/status")["problems"] == []
-    [saved] = virtual.components._live._read(()).decisions
+    [saved] = virtual.components.decisions._read(()).decisions
     assert saved.subject == ("drain", "app", "app.test:80", (OURS, 80, ""))
 
 

@@ -6,6 +6,7 @@ from typing import Any
 import pytest
 
 from balancer.daemon.messages.worker import Drain
+from balancer.daemon.succession import Succession
 from balancer.daemon.workers.two_phase_commit import LAG_MAX
 from balancer.telemetry.metrics import BACKEND_IN_FLIGHT
 from balancer.telemetry.registry import Sample
@@ -31,7 +32,7 @@ def site(virtual: VirtualDaemon) -> VirtualDaemon:
 
 def move(site: VirtualDaemon, host: str) -> None:
     site.names["app.test"] = [host]
-    site.run(site.components._names.look_up(["app.test"]))
+    site.run(site.components.sources.names.look_up(["app.test"]))
 
 
 def uses(site: VirtualDaemon, host: str, worker: int = 0) -> bool:
@@ -45,7 +46,9 @@ def test_backends_change_while_a_reload_waits(
     site: VirtualDaemon, monkeypatch: pytest.MonkeyPatch, step: str, dry_run: bool
 ) -> None:
     parts = site.components
-    owner = {"load": parts.reloader._gatherer.loader, "_ask": parts._names, "prepare": parts._kubernetes}[step]
+    owner = {"load": parts.reloader._gatherer.loader, "_ask": parts.sources.names, "prepare": parts.sources.kubernetes}[
+        step
+    ]
     prompt = getattr(owner, step)
 
     async def slow(*arguments: Any) -> Any:
@@ -154,9 +157,10 @@ def test_requests_await_the_restart_of_a_pool_that_a_reload_removes(virtual: Vir
 @pytest.mark.parametrize("strategy", ["round_robin", "least_connections", "adaptive"])
 def test_requests_of_a_predecessor_count_for_max_connections(site: VirtualDaemon, strategy: str) -> None:
     site.reload(FIRST.replace("queue_timeout", f"strategy: {strategy}, queue_timeout"))
-    site.components._inherit_counts(0, [Sample(BACKEND_IN_FLIGHT, ("app", "app.test:80"), [1.0])])
+    succession = Succession(site.components)
+    succession.counted(0, [Sample(BACKEND_IN_FLIGHT, ("app", "app.test:80"), [1.0])])
     call = site.begin()
     site.advance(1.0)
     assert not call.done
-    site.components._old_worker_gone(0)
+    succession.worker_gone(0)
     assert call.wait().status == 200

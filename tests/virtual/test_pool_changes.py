@@ -40,7 +40,7 @@ def pod(number: int, **settings: Any) -> Backend:
 
 def find(virtual: VirtualDaemon, **pools: Sequence[Backend]) -> None:
     for pool, backends in pools.items():
-        virtual.components._found.replace(pool, backends)
+        virtual.components.sources.found.replace(pool, backends)
     virtual.advance(0.05)
 
 
@@ -97,7 +97,7 @@ def _change_at_random(virtual: VirtualDaemon, rng: Random, added: set[tuple[str,
             virtual.admin(path, "POST", {"name": name, "address": f"{name}.test:82"})
         added ^= {(pool, name)}
     elif kind == "live":
-        name = rng.choice(list(virtual.components._live.backends()[pool]))
+        name = rng.choice(list(virtual.components.decisions.backends()[pool]))
         virtual.admin(f"{path}/{name}", "PATCH", rng.choice([{"weight": 3}, {"state": "drain"}]))
     else:
         virtual.reload(POOLS % min(virtual.components.config.workers + 1, 2))
@@ -126,10 +126,10 @@ def _state(virtual: VirtualDaemon) -> dict[str, object]:
     statuses = virtual.run(parts.view.pools())
     return {
         "pools": generation.config.pools,
-        "slots": sorted(parts._slots._backends.names()),
+        "slots": sorted(parts.slots._backends.names()),
         "checks": sorted(places[slot] for slot in parts.health._schedule._entries),
-        "names": (sorted(parts._name_refresh._schedule._names), sorted(parts._dead_names._of_name)),
-        "saved": sorted(descriptions.words(parts._live._read(()), {})),
+        "names": (sorted(parts.sources.name_refresh._schedule._names), sorted(parts.sources.dead_names._of_name)),
+        "saved": sorted(descriptions.words(parts.decisions._read(()), {})),
         "successor": [(one.pool, one.name, one.address, one.healthy) for one in parts.standings.known_backends()],
         "status": [[getattr(one, key) for key in shown] for pool in statuses for one in pool.backends],
         "view": (parts.view.remark(), dict(parts.view._addresses), sorted(parts.view._first_slots.values())),
@@ -198,7 +198,7 @@ def _states_after_edits(folder: Path, seed: int) -> Iterator[dict[str, object]]:
         virtual.start(EDITED % tuple(backends))
         for _ in range(12):
             if rng.random() < 0.3:
-                name = rng.choice(list(virtual.components._live.backends()["app"]))
+                name = rng.choice(list(virtual.components.decisions.backends()["app"]))
                 virtual.admin(f"/api/v1/pools/app/backends/{name}", "PATCH", {"weight": 3})
             if rng.random() < 0.3:
                 virtual.names["one.test"] = [f"10.2.0.{rng.randrange(1, 4)}"]
@@ -279,7 +279,7 @@ def _steps_of_a_change(folder: Path, pools: int) -> int:
         virtual.names.update({f"{name}.test": ["10.0.0.1"] for name in names})
         virtual.start("pools:\n" + "".join(f"  {name}: {{backends: [{name}.test:80]}}\n" for name in names))
         find(virtual, app=[pod(1)])
-        virtual.components._found.replace("app", [pod(2)])
+        virtual.components.sources.found.replace("app", [pod(2)])
         tracer = sys.gettrace()
         gc.collect(1)  # otherwise, finalizers of other tests could run here
         sys.settrace(count)
@@ -323,7 +323,7 @@ def test_endless_changes_reuse_slots_and_memory_beside_an_endless_request(
     assert served_by(virtual) == {"pod159"}
     assert not endless.done
     assert {name for _, name in with_metrics(virtual) if name.startswith("pod")} == {"pod159"}
-    assert len(virtual.components._slots._backends.names()) == 3
+    assert len(virtual.components.slots._backends.names()) == 3
     gone = {f"pod{number}" for number in range(100, 150)}
     assert not [one.name for one in gc.get_objects() if type(one) is BackendState and one.name in gone]
 

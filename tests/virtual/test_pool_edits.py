@@ -570,7 +570,7 @@ def test_a_backend_is_added_while_an_inherited_drain_ends(virtual):
     start(virtual, app=pool(named("ab"), health_check="/"))
     drain(virtual, "a")
     reload(virtual, app=pool(named("ab", [ip(3), ip(2)]), health_check="/"))
-    live = virtual.components._live
+    live = virtual.components.decisions
     entry = NewBackend(name="c", address=ip(4)).entry()
     added = Decision(kind="backend", pool="app", name="c", entry=entry)
     config = virtual.components.reloader.generation.config

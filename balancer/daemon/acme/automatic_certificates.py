@@ -14,18 +14,19 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from balancer.admin.problems.kinds import CERTIFICATE_NOT_ORDERED, Problem
 from balancer.admin.status import CertificateStatus
 from balancer.clock import wall
 from balancer.config.model import Certificate, Config, Listener
 from balancer.daemon.acme import storage
-from balancer.daemon.acme.certificate_orders import CertificateOrders, Reapply
+from balancer.daemon.acme.certificate_orders import UNUSABLE, CertificateOrders, Reapply
 from balancer.daemon.acme.certificate_process import CertificateProcess
 from balancer.daemon.acme.certificate_state import CertificateState
 from balancer.daemon.acme.messages import Made, MakePlaceholder
 from balancer.daemon.acme.published_answers import PublishedAnswers
 from balancer.daemon.acme.schedule import Schedule
 from balancer.daemon.acme.wanted import Wanted, wanted_by
-from balancer.daemon.part import NotUsableError
+from balancer.daemon.part import NotUsableError, Part, Stage, task
 from balancer.daemon.workers.worker_slots import Workers
 from balancer.telemetry import events
 from balancer.telemetry.aggregate import Aggregate
@@ -43,12 +44,15 @@ _KEEPS_FAILING: Final = 3
 _AFTER_ERROR: Final = 60.0  # seconds; each restart may place an order, and authorities limit their number
 
 
-class AutomaticCertificates:
-    """All automatic certificates of this balancer. Create it inside the running event loop, and call `on_change` before
-    `run`. `parts` is None if this balancer works alone.
+class AutomaticCertificates(Part):
+    """All automatic certificates of this balancer. Create it inside the running event loop.
+
+    `reapply()` makes the workers use a new certificate. `parts` is None if this balancer works alone.
     """
 
-    def __init__(self, workers: Workers, counted: Aggregate, rng: Random, parts: ClusterParts | None = None) -> None:
+    def __init__(
+        self, workers: Workers, counted: Aggregate, rng: Random, reapply: Reapply, parts: ClusterParts | None = None
+    ) -> None:
         self._rng = rng
         self._has_run = False
         self._process = CertificateProcess()
@@ -56,20 +60,17 @@ class AutomaticCertificates:
         self._placeholders = CertificateProcess()
         answers = PublishedAnswers(workers)
         if parts is None:
-            self._orders = CertificateOrders(self._process, answers, counted, rng)
+            self._orders = CertificateOrders(self._process, answers, counted, rng, reapply)
         else:
             # Import this only if necessary, because a balancer that works alone needs no client for a cluster.
             from balancer.daemon.acme.shared_orders import SharedOrders
 
-            self._orders = SharedOrders(self._process, answers, counted, rng, parts)
+            self._orders = SharedOrders(self._process, answers, counted, rng, reapply, parts=parts)
         self._known: dict[str, CertificateState] = {}  # the certificates that the configuration needs, by path
         self._placeholder = b""
         self._without: set[str] = set()  # the names of the listeners that use the placeholder
 
-    def on_change(self, reapply: Reapply) -> None:
-        """Set the callback for a new certificate. The callback must make the workers use that certificate."""
-        self._orders.reapply = reapply
-
+    @task(Stage.SOLE, "automatic certificates")
     async def run(self) -> None:
         """Order and renew certificates, until cancelled."""
         if self._has_run:
@@ -175,6 +176,12 @@ class AutomaticCertificates:
             f"{one.schedule.error}; the next attempt is at {one.status(now).next_order}"
             for one in self._orders.states.values()
             if one.schedule.failures >= (_KEEPS_FAILING if one.content else 1)
+        ]
+
+    def problems(self) -> list[Problem]:
+        remedy = "Correct this on the balancer's machine. The daemon's user must be able to write to `acme.storage`."
+        return [
+            CERTIFICATE_NOT_ORDERED.problem(text, remedy=remedy if UNUSABLE in text else "") for text in self.warnings()
         ]
 
     def statuses(self) -> list[CertificateStatus]:

@@ -61,9 +61,11 @@ class CertificateOrders:
     certificate.
     """
 
-    def __init__(self, process: CertificateProcess, answers: PublishedAnswers, counted: Aggregate, rng: Random) -> None:
+    def __init__(
+        self, process: CertificateProcess, answers: PublishedAnswers, counted: Aggregate, rng: Random, reapply: Reapply
+    ) -> None:
         self.states: Mapping[str, CertificateState] = {}
-        self.reapply: Reapply | None = None
+        self._reapply = reapply
         self._process = process
         self._answers = answers
         self._counted = counted
@@ -181,9 +183,8 @@ class CertificateOrders:
 
     async def _use(self, state: CertificateState) -> None:
         self.count(state)
-        assert self.reapply is not None
         for _ in range(_TRIES):
-            if (await self.reapply()).ok:
+            if (await self._reapply()).ok:
                 return
             await asyncio.sleep(_BEFORE_ANOTHER_TRY)
 

@@ -16,7 +16,7 @@ from balancer.clock import wall
 from balancer.cluster.store.errors import CoordinationError
 from balancer.credentials.cluster_token import SealError
 from balancer.daemon.acme import storage
-from balancer.daemon.acme.certificate_orders import CertificateOrders, Step, why
+from balancer.daemon.acme.certificate_orders import CertificateOrders, Reapply, Step, why
 from balancer.daemon.acme.certificate_process import CertificateProcess
 from balancer.daemon.acme.certificate_state import CertificateState, leaf_of
 from balancer.daemon.acme.messages import Answer, Challenge, Failed, Made, Seal, Unseal
@@ -50,9 +50,11 @@ class SharedOrders(CertificateOrders):
         answers: PublishedAnswers,
         counted: Aggregate,
         rng: Random,
+        reapply: Reapply,
+        *,
         parts: ClusterParts,
     ) -> None:
-        super().__init__(process, answers, counted, rng)
+        super().__init__(process, answers, counted, rng, reapply)
         self._sharing = Sharing(parts, answers, news=self.wake, connected=self._go_on)
         self._began = wall()
 

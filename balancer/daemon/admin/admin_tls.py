@@ -7,6 +7,7 @@ from typing import Final
 from balancer.clock import monotonic
 from balancer.config.model import Config
 from balancer.config.schema.addresses import backend_address
+from balancer.daemon.part import Part, Stage, task
 from balancer.fleet.token_watch import TokenWatch
 from balancer.telemetry import events
 from balancer.telemetry.line_limit import LineLimit
@@ -20,8 +21,8 @@ log = get_logger()
 _LINES_PER_MINUTE: Final = 20
 
 
-class AdminTls:
-    """`names` are those in the certificate. Run `follow` as a task."""
+class AdminTls(Part):
+    """`names` are those in the certificate."""
 
     def __init__(self, config: Config, token: TokenWatch) -> None:
         self.names = names_of_machine(_known_names(config))
@@ -33,6 +34,7 @@ class AdminTls:
         token.listeners.append(self._use_token)
         self._use_token()
 
+    @task(Stage.ALWAYS, "admin certificate")
     async def follow(self) -> None:
         await self._has_token.wait()
         assert self._tls is not None, "the event follows the token"

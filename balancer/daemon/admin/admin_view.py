@@ -2,7 +2,7 @@
 
 import asyncio
 import platform
-from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import chain
@@ -57,7 +57,6 @@ from balancer.config.checks.role_advice import ADVICE, pools_of_tcp, pools_witho
 from balancer.config.model import Config, Pool, ResolvedBackend
 from balancer.config.model.pool_table import by_pool
 from balancer.daemon.acme.automatic_certificates import AutomaticCertificates
-from balancer.daemon.acme.certificate_orders import UNUSABLE
 from balancer.daemon.admin import buffering_reasons
 from balancer.daemon.admin.alert_series import AlertSeries, resting_pools
 from balancer.daemon.admin.cache_view import CacheView
@@ -67,10 +66,10 @@ from balancer.daemon.admin.problem_view import ProblemView
 from balancer.daemon.admin.process_usage import ProcessUsage
 from balancer.daemon.admin.suspects import Suspects
 from balancer.daemon.health.standings import Standings
+from balancer.daemon.part import Finder, Precondition
 from balancer.daemon.sources.containers.container_routes import ContainerRoutes
 from balancer.daemon.sources.kubernetes.service_backends import ServiceBackends
 from balancer.daemon.sources.names.backend_names import BackendNames
-from balancer.daemon.sources.source import Source
 from balancer.daemon.workers.shared_memory import Area, SharedMemory
 from balancer.daemon.workers.worker_slots import Workers
 from balancer.protocols.http2 import session as http2
@@ -93,14 +92,11 @@ PROBLEMS_MAX = 5  # the status shows at most this many problems of a refused fil
 GAUGES_PER_TURN = 500  # after this many gauges (about 2 ms), other tasks can run
 SUMMARIES_PER_TURN = 100
 
-type Finder = Callable[[], Iterable[Problem] | Awaitable[Iterable[Problem]]]
-
 
 class AdminView:
     """Implements the `SupervisorView` of `admin.api`.
 
-    `counted` has the metrics of all workers. `warnings()` returns texts that describe the problems with certificates
-    and with replaced files.
+    `counted` has the metrics of all workers. `further_problems` and `preconditions` are those of `Parts`.
     """
 
     def __init__(
@@ -113,10 +109,9 @@ class AdminView:
         *,
         operator: Operator,
         names: BackendNames,
-        warnings: Callable[[], list[str]],
         further_problems: Sequence[Finder],
+        preconditions: Sequence[Precondition],
         automatic: AutomaticCertificates,
-        sources: Sequence[Source],
         containers: ContainerRoutes,
         kubernetes: ServiceBackends,
         parts: ClusterParts | None,
@@ -125,8 +120,8 @@ class AdminView:
         self.counted = counted
         self.ready = False
         self.draining = False
-        self.has_successor = False
-        self.preconditions: list[Callable[[], str | None]] = []  # each returns why the daemon is not ready, or None
+        self._has_successor = False
+        self._preconditions = preconditions
         self._probed_at = -PROBED
         self._workers = workers
         self._memory = memory
@@ -167,16 +162,14 @@ class AdminView:
         self._worker_usage = ProcessUsage(counted, metrics.WORKER_CPU, metrics.WORKER_RESIDENT)
         self._member_usage = ProcessUsage(counted, metrics.MEMBER_CPU, metrics.MEMBER_RESIDENT)
         self._member_pid = member_pid
-        self.problem_view = ProblemView(counted, self.kept)
+        self.problem_view = ProblemView(counted, self.kept, None if parts is None else parts.problems.of_others)
         self.fingerprint = FingerprintView(counted)
         self._alert_series = AlertSeries(counted)
         self._started = wall()
         self._parts = parts
         self._refused: Problem | None = None
-        self._file_warnings = warnings
         self._further_problems = further_problems
         self._automatic = automatic
-        self._sources = sources
         self._containers, self._kubernetes = containers, kubernetes
         self._drained = None if parts is None else parts.drained_work
         if self._drained is not None:
@@ -261,19 +254,22 @@ class AdminView:
         self.counted.set(metrics.CONFIG_LAST_RELOAD_SUCCESS, (), float(result.ok))
         self._refused = None if result.ok else _refusal(result.problems)
 
+    def show_phase(self, *, ready: bool, draining: bool, has_successor: bool) -> None:
+        self.ready, self.draining, self._has_successor = ready, draining, has_successor
+
     def readiness(self) -> str | None:
         self._probed_at = monotonic()
         return self.why_not_ready()
 
     def why_not_ready(self) -> str | None:
         """Like `readiness`, but the call does not count as a probe."""
-        if self.has_successor:
+        if self._has_successor:
             return None  # the probe asks about the listeners, and the successor serves them
         if self.draining:
             return "draining"
         if not self.ready:
             return "starting"
-        for precondition in (*self.preconditions, self._kubernetes.readiness):
+        for precondition in self._preconditions:
             if reason := precondition():
                 return reason
         if not self._reaches:
@@ -354,9 +350,6 @@ class AdminView:
             lambda: overloads(RECENT, self._started, wall()),
             lambda: wasted_attempts(RECENT, self.config.pools, self._started, wall()),
             lambda: self._lost_logs.problems(standard_streams.stalled_for()),
-            lambda: [_not_ordered(text) for text in self._automatic.warnings()],
-            lambda: [_needs_care(text) for text in self._file_warnings()],
-            *(source.problems for source in self._sources),
             lambda: self._http3.problems(self.config),
             self._daemon_problems,
             self._cluster_problems,
@@ -637,21 +630,6 @@ class AdminView:
         labels = self._first_slots.get(slot)
         before = 0 if labels is None else int(self.counted.of_workers(metrics.BACKEND_IN_FLIGHT, labels))
         return self._memory.total(Area.IN_FLIGHT, slot) + before
-
-
-def _needs_care(text: str) -> Problem:
-    remedy = ""
-    if text.startswith("member "):
-        remedy = (
-            "Run `balancer cluster certificates CONFIG` where the authority's key is, or ask your own authority. Copy "
-            "the new files to the members and to the clients. Members need no restart."
-        )
-    return problem_kinds.FILE_NEEDS_CARE.problem(text, remedy=remedy)
-
-
-def _not_ordered(text: str) -> Problem:
-    remedy = "Correct this on the balancer's machine. The daemon's user must be able to write to `acme.storage`."
-    return problem_kinds.CERTIFICATE_NOT_ORDERED.problem(text, remedy=remedy if UNUSABLE in text else "")
 
 
 def _refusal(mistakes: list[str]) -> Problem:

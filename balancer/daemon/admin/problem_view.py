@@ -30,11 +30,17 @@ _PER_TURN = 500  # after this many problems or metric series (about 3 ms), other
 
 
 class ProblemView:
-    def __init__(self, counted: Aggregate, kept: KeptRequests) -> None:
+    """`of_others` gets the problems of this balancer, and returns those of the other balancers."""
+
+    def __init__(
+        self,
+        counted: Aggregate,
+        kept: KeptRequests,
+        of_others: Callable[[Sequence[Problem]], Iterable[Problem]] | None = None,
+    ) -> None:
         self.onsets = Onsets()
         self.latest: Sequence[Problem] = ()  # the last result of `listed`
-        # Gets the problems of this balancer, and returns those of the other balancers.
-        self.of_others: Callable[[Sequence[Problem]], Iterable[Problem]] = lambda _found: ()
+        self._of_others = of_others
         self._counted = counted
         self._kept = kept
         self._aftermath = Aftermath(kept)
@@ -78,7 +84,7 @@ class ProblemView:
         return [*self.latest]
 
     def _add_others(self, found: list[Problem]) -> Iterator[None]:
-        if others := [*self.of_others(found)]:
+        if self._of_others is not None and (others := [*self._of_others(found)]):
             found += others
             found.sort(key=problems.rank_of)
             yield

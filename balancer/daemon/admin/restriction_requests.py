@@ -65,10 +65,7 @@ class RestrictionRequests:
                 network = networks[each.name] = self._networks.get(each.name) or _network(each.name)
                 blocks[network] = end
         self._networks = networks
-        message = Restrict(blocks, routes)
-        if message != self._workers.restrictions:
-            self._workers.restrictions = message
-            self._workers.send_all(message)
+        self._workers.restrict(Restrict(blocks, routes))
 
     def _check_clock(self) -> None:
         self._clock_check = None

@@ -7,10 +7,12 @@ Invariant: a file that is missing or unusable keeps its last token, so it never 
 
 from ipaddress import ip_address
 
+from balancer.admin.problems.kinds import FILE_NEEDS_CARE, Problem
 from balancer.admin.tokens import Tokens
 from balancer.config.model import Admin
 from balancer.daemon.admin.generated_token import GeneratedToken
 from balancer.daemon.loading.file_states import Look, look_at
+from balancer.daemon.part import Part
 from balancer.daemon.secret_files import read_named
 from balancer.disk.text_encoding import EncodingError, decoded
 from balancer.fleet.token_watch import TokenWatch
@@ -20,7 +22,7 @@ from balancer.telemetry.logs import get_logger
 log = get_logger()
 
 
-class TokenFiles:
+class TokenFiles(Part):
     def __init__(
         self, admin: Admin, first: Tokens, generated: GeneratedToken | None = None, cluster: TokenWatch | None = None
     ) -> None:
@@ -30,7 +32,10 @@ class TokenFiles:
         self._tokens = first
         self._generated = generated
         self._seen: dict[str, Look] = {}
-        self.problems: list[str] = []
+        self._problems: list[Problem] = []
+
+    def problems(self) -> list[Problem]:
+        return self._problems
 
     @property
     def last_read(self) -> Tokens:
@@ -54,7 +59,7 @@ class TokenFiles:
     async def _written(self) -> Tokens:
         if self._paths and (seen := await look_at(self._paths)) != self._seen:
             self._seen = seen
-            self.problems = []
+            self._problems = []
             full = self._usable_token(self._admin.token_file) or self._tokens.full
             read = self._usable_token(self._admin.read_token_file) or self._tokens.read
             if full == read:
@@ -74,7 +79,7 @@ class TokenFiles:
         return token
 
     def _report(self, problem: str) -> None:
-        self.problems.append(problem)
+        self._problems.append(FILE_NEEDS_CARE.problem(problem))
         log.warning(events.FILES_NOT_REPLACED, problem=problem)
 
 

@@ -9,7 +9,7 @@ from operator import attrgetter
 import msgspec
 
 from balancer import __version__
-from balancer.admin.api import Paths, json_response, reading
+from balancer.admin.api import json_response, reading
 from balancer.admin.folded_events import folded
 from balancer.admin.history import HOUR, History, Piece
 from balancer.admin.overview import ORDERS, PROBLEMS_MAX, Overview, Selection, Tables, refresh_seconds
@@ -21,6 +21,7 @@ from balancer.clock import monotonic, wall
 from balancer.config.model import Route
 from balancer.daemon.admin.admin_view import AdminView
 from balancer.daemon.messages.takeover import Past
+from balancer.daemon.part import Part, Stage, task
 from balancer.diagnosis.explaining.route_summary import action_of, rule_of
 from balancer.telemetry.events import EVENTS
 from balancer.telemetry.last_minute import SECONDS
@@ -37,8 +38,8 @@ FINE_SECONDS = 2.0
 FINE_POINTS = 60
 
 
-class TrafficView:
-    """Keeps the counts of the last minute up to date, and records the history. `paths` are its paths in the API.
+class TrafficView(Part):
+    """Keeps the counts of the last minute up to date, and records the history.
 
     `pull_counters` makes the workers report their counts.
     """
@@ -48,12 +49,13 @@ class TrafficView:
         self._pull_counters = pull_counters
         self._history = History()
         self._fine: History | None = History()
-        self.paths: Paths = {
+        self.paths = {
             "/api/v1/overview": reading(self._overview),
             "/api/v1/history": reading(self._curves),
             "/api/v1/events": reading(self._events),
         }
 
+    @task(Stage.IN_CHARGE, "statistics")
     async def run(self) -> None:
         """End a period every SECONDS, and add its point to the history."""
         began = monotonic()
@@ -67,6 +69,7 @@ class TrafficView:
             if self._view.problem_view.is_due():
                 await self._view.survey()
 
+    @task(Stage.SERVING, "statistics")
     async def record_start(self) -> None:
         """Record the fine history. Large configurations have none, because a point may visit all their series."""
         began = monotonic()
@@ -87,7 +90,7 @@ class TrafficView:
             began = now
         self._fine = None
 
-    def past(self) -> Iterator[Past]:
+    def hand_over(self) -> Iterator[Past]:
         """Yield the history and the events for a successor."""
         yield from (Past(history=msgspec.msgpack.encode(piece)) for piece in self._history.pieces())
         events = tuple(RECENT.since(wall() - HOUR))
@@ -95,7 +98,7 @@ class TrafficView:
         onsets = list(self._view.problem_view.onsets.current.items())
         yield from (Past(onsets=dict(onsets[at : at + EVENTS_MAX])) for at in range(0, len(onsets), EVENTS_MAX))
 
-    def remember(self, past: Past) -> None:
+    def inherit(self, past: Past) -> None:
         """Take over a part of the predecessor's history and events."""
         RECENT.add(past.events)
         self._view.problem_view.onsets.inherit(past.onsets, wall())

@@ -24,6 +24,7 @@ from balancer.clock import monotonic
 from balancer.config.model import Config, Function
 from balancer.daemon.functions.process import FunctionError, FunctionProcess, NeedsLoopError, Sources
 from balancer.daemon.messages.worker import Prepare
+from balancer.daemon.part import Part
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 from balancer.transport.scheduling.containment import keep_running
@@ -160,7 +161,7 @@ class Proposal(NamedTuple):
     warnings: list[str]
 
 
-class Functions:
+class Functions(Part):
     """All functions of a daemon. `oldest()` returns the oldest generation that a worker still uses."""
 
     def __init__(self, runtime: Path, oldest: Callable[[], int], *, after_crash: bool = False) -> None:

@@ -38,10 +38,10 @@ class MetricsRelay:
     def old_worker_gone(self, worker: int) -> None:
         self.worker_gone(PREDECESSOR + worker)
 
-    def connect(self, successor: Successor) -> None:
+    def relay_to(self, successor: Successor) -> None:
         self._successor = successor
 
     def send_totals(self) -> None:
-        assert self._successor is not None, "connect comes first"
+        assert self._successor is not None, "relay_to comes first"
         self._successor.counted(TOTALS, self._counted.totals())
         self._has_sent_totals = True

@@ -94,8 +94,7 @@ class Predecessor:
         self._counted: Callable[[int, list[Sample]], None] = lambda worker, samples: None
         self._gone: Callable[[int], None] = lambda worker: None
         self._past: Callable[[Past], None] = lambda past: None
-        # Gets the messages about the cache, with their descriptors. Set this before `connect`.
-        self.cache: Callable[[CacheMemory | CacheIndex, list[int]], None] = lambda message, descriptors: None
+        self._cache: Callable[[CacheMemory | CacheIndex, list[int]], None] = lambda message, descriptors: None
         self._http3: dict[Bind, int] = {}  # how many sockets for HTTP/3 it has offered
         self._workers: set[int] = set()
         self.ended = asyncio.Event()  # the old supervisor ends after its last exchange
@@ -168,20 +167,25 @@ class Predecessor:
 
     # ---- while the event loop runs
 
-    def connect(
-        self, *, counted: Callable[[int, list[Sample]], None], gone: Callable[[int], None], past: Callable[[Past], None]
+    def open(
+        self,
+        *,
+        counted: Callable[[int, list[Sample]], None],
+        gone: Callable[[int], None],
+        past: Callable[[Past], None],
+        cache: Callable[[CacheMemory | CacheIndex, list[int]], None],
     ) -> None:
         """Open the channel, and set the callbacks for its messages.
 
         `counted` gets the counts of the old workers. `gone` gets the number of each old worker that has ended. `past`
-        gets the history and the events of the last hour.
+        gets the history and the events of the last hour. `cache` gets the messages about the cache, with descriptors.
         """
-        self._counted, self._gone, self._past = counted, gone, past
+        self._counted, self._gone, self._past, self._cache = counted, gone, past, cache
         self._channel = self._new_channel(self._sock, self._received, self._lost)
 
     async def prepared(self, groups: Iterable[Group]) -> TakeOver:
         """Report that our workers are ready, and wait until the supervisor in charge lets them accept connections."""
-        assert self._channel is not None, "connect comes first"
+        assert self._channel is not None, "open comes first"
         for group in groups:
             if 0 < self._http3.get(group.bind, 0) < len(group.sockets):
                 try:
@@ -203,7 +207,7 @@ class Predecessor:
         return answer.reload
 
     async def _step(self, message: Message, wanted: type[Message]) -> Message:
-        assert self._channel is not None, "connect comes first"
+        assert self._channel is not None, "open comes first"
         try:
             self._channel.send(message)
             async with asyncio.timeout(STEP_TIMEOUT):
@@ -217,7 +221,7 @@ class Predecessor:
     def _received(self, received: Received[Message]) -> None:
         match received.message:
             case CacheMemory() | CacheIndex() as message:
-                self.cache(message, received.descriptors)
+                self._cache(message, received.descriptors)
             case Counted(worker, samples):
                 self._workers.add(worker)
                 self._counted(worker, samples)

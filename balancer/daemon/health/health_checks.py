@@ -12,6 +12,7 @@ from balancer.config.model import Config, Pool, ResolvedBackend
 from balancer.daemon.health.health_schedule import Check, HealthSchedule
 from balancer.daemon.health.leaving_checks import LeavingChecks
 from balancer.daemon.health.standings import Standings
+from balancer.daemon.part import Part, Stage, task
 from balancer.proxy.upstream.backend_kinds import KindCell
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
@@ -24,7 +25,7 @@ log = get_logger()
 TICK = 0.1  # seconds between two calls of `Standings.tick`, which ends ejections, time windows and slow starts
 
 
-class HealthChecks:
+class HealthChecks(Part):
     def __init__(self, states: Standings, rng: Random, kinds: MutableSequence[int] | None = None) -> None:
         """`kinds` has the cells of `KindCell`."""
         self._kinds = kinds
@@ -133,6 +134,7 @@ class HealthChecks:
         tls = None if key is None else (self._contexts[key], _server_name(pool, backend.host))
         return await probe(Target(backend.address, backend.host, pool.proxy_protocol), pool.health_check, tls)
 
+    @task(Stage.IN_CHARGE, "health checks")
     async def run(self) -> None:
         """Probe until cancelled."""
         await keep_all_running({"health checks": self._schedule.run, "ejections": self._tick})
@@ -143,8 +145,9 @@ class HealthChecks:
         while monotonic() < deadline and not all(each.tracker.in_a_row for each in self._checks.values()):
             await asyncio.sleep(TICK)
 
+    @task(Stage.RETIRED, "health checks")
     async def run_for_roles(self) -> None:
-        """Probe only the pools with a role or `close_on_failback` until cancelled. Call this after `run` was cancelled.
+        """Probe only the pools with a role or `close_on_failback`.
 
         After an upgrade, the old daemon may still have connections for hours. A connection must end when its backend
         loses its role. Pools whose backends change later are probed too, or their new backends would get no work.

@@ -83,6 +83,7 @@ class Standings:
         unreachable: Callable[[int], None] = lambda slot: None,
         reached: Callable[[int, float], None] = lambda slot, time: None,
         check_now: Callable[[Sequence[int]], None] = lambda slots: None,
+        is_restoring: Callable[[], bool] = lambda: False,
     ) -> None:
         self._send_to = send
         self._workers = workers
@@ -115,7 +116,7 @@ class Standings:
         self._sent_since_tick = False
         self._gauges: deque[tuple[PoolStandings, str]] = deque()  # backends whose gauge must still be set
         self._lost: Callable[[str], None] = lambda pool: None
-        self.is_restoring: Callable[[], bool] = lambda: False  # saved drains and weights are no new events
+        self._is_restoring = is_restoring  # saved drains and weights are no new events
 
     def on_loss(self, lost: Callable[[str], None]) -> None:
         """Set the callback that gets the name of a pool in which a backend fails, or is taken out of use."""
@@ -335,11 +336,11 @@ class Standings:
         wanted = standings.wanted(name)
         was_in_use = wanted.in_use
         if weight is not None and weight != wanted.weight:
-            if not self.is_restoring():
+            if not self._is_restoring():
                 log.info(events.BACKEND_WEIGHT_SET, pool=pool, backend=name, weight=weight, before=wanted.weight)
             self._happened(standings, standings.set_weight(name, weight, now))
         if drained is not None and (drained, keeps_sessions) != (wanted.drained, wanted.keeps_sessions):
-            if drained and not wanted.drained and not self.is_restoring():
+            if drained and not wanted.drained and not self._is_restoring():
                 log.info(events.BACKEND_DRAIN_BEGAN, pool=pool, backend=name)
             elif not drained:
                 log.info(events.BACKEND_DRAIN_ENDED, pool=pool, backend=name)
@@ -362,7 +363,7 @@ class Standings:
         if addresses == before:
             return
         now = self._now()
-        for address in () if self.is_restoring() else sorted(addresses - before):
+        for address in () if self._is_restoring() else sorted(addresses - before):
             log.info(events.BACKEND_DRAIN_BEGAN, pool=pool, backend=address_text(*address))
         for address in sorted(before - addresses):
             log.info(events.BACKEND_DRAIN_ENDED, pool=pool, backend=address_text(*address))

@@ -7,11 +7,13 @@ from collections.abc import Iterator, Mapping
 
 import msgspec
 
+from balancer.admin.problems.kinds import FILE_NEEDS_CARE, Problem
 from balancer.admin.status import time_text
 from balancer.clock import wall
 from balancer.config.model import Config
 from balancer.daemon.loading.certificate_ends import End, end_of
 from balancer.daemon.loading.tls_files import Purpose, tls_files
+from balancer.daemon.part import Part, Stage, task
 from balancer.telemetry import events, metrics
 from balancer.telemetry.aggregate import Aggregate
 from balancer.telemetry.logs import get_logger
@@ -22,6 +24,10 @@ log = get_logger()
 
 EVERY = 60.0  # seconds between two checks
 FILES_PER_PAUSE = 10  # after this many files (2 ms), the event loop gets time for other work
+_OF_MEMBER = (
+    "Run `balancer cluster certificates CONFIG` where the authority's key is, or ask your own authority. Copy "
+    "the new files to the members and to the clients. Members need no restart."
+)
 
 type _Key = tuple[str, Purpose]
 
@@ -44,7 +50,7 @@ class _InUse(msgspec.Struct, frozen=True):
         return f"{path}: {ending}" if ending else self.misplaced
 
 
-class CertificatesInUse:
+class CertificatesInUse(Part):
     """All certificate files of the configuration in use. `counted` receives the metric.
 
     `served` describes the certificates from files that listeners have for each host. A change makes a new object.
@@ -88,6 +94,13 @@ class CertificatesInUse:
         warned = ((found.user, found.warning(path, now)) for (path, _), found in self._files.items())
         return [f"{user}: {text}" for user, text in warned if text]
 
+    def problems(self) -> list[Problem]:
+        return [
+            FILE_NEEDS_CARE.problem(text, remedy=_OF_MEMBER if text.startswith("member ") else "")
+            for text in self.warnings()
+        ]
+
+    @task(Stage.SOLE, "certificate expiry")
     async def run(self) -> None:
         """Check the certificates regularly, and log each warning once. Runs until cancelled."""
         while True:

@@ -20,6 +20,7 @@ from balancer.daemon.logins.oidc_client import UNAVAILABLE, OidcClient
 from balancer.daemon.logins.provider_http import ProviderHttp, StandingOf
 from balancer.daemon.logins.saved_providers import SavedProviders
 from balancer.daemon.messages.worker import Message, Prepare
+from balancer.daemon.part import Part, Stage, task
 from balancer.protocols.logins.messages import LoginReport, ProviderState, RedeemCode, WantProvider
 from balancer.transport.ipc.message_channel import ChannelError, Received
 from balancer.transport.scheduling.containment import keep_running
@@ -30,7 +31,7 @@ _UNKNOWN: Final = "the provider is not in the configuration"
 type _Name = tuple[Provider, str]  # with a client ID, or with "" for the provider itself
 
 
-class Providers:
+class Providers(Part):
     """`path` is the file for the next daemon."""
 
     def __init__(self, path: Path, standing: StandingOf, send_all: Callable[[ProviderState], None]) -> None:
@@ -115,6 +116,7 @@ class Providers:
                 client.findings.end(UNANSWERED)  # the provider's own problem replaces it, and ends with the outage
         self._save()
 
+    @task(Stage.SOLE, "identity providers")
     async def keep_saved(self) -> None:
         """Write the file until cancelled. Only the daemon that owns the runtime folder may run this."""
         self._owns_file = True
@@ -136,9 +138,9 @@ class Providers:
                 found += client.findings.problems(monotonic())
         return [*{problem.text: problem for problem in found}.values()]
 
-    def close(self) -> None:
-        for task in self._tasks:
-            task.cancel()
+    async def close(self) -> None:
+        for running in self._tasks:
+            running.cancel()
 
     # ---- messages of workers
 

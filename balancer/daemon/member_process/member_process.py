@@ -11,13 +11,11 @@ import msgspec
 from balancer.clock import monotonic
 from balancer.cluster.api.admin_token import digest_of
 from balancer.cluster.storage.errors import EXIT_REMOVED, EXIT_SUSPECT
-from balancer.config.model import Config, EmbeddedCluster, Log
+from balancer.config.model import EmbeddedCluster, Log
 from balancer.config.schema.addresses import backend_address
-from balancer.daemon.member_process import early_member, own_address
 from balancer.daemon.member_process.early_member import EarlyMember, spawn
 from balancer.daemon.privileges.privileges import as_starter
 from balancer.daemon.processes.worker_process import describe_end, until_ended
-from balancer.daemon.starting.opened import Opened
 from balancer.daemon.workers.restart_backoff import RestartBackoff
 from balancer.fleet.member.connections import MemberConnections
 from balancer.fleet.member.messages import (
@@ -87,6 +85,8 @@ class MemberProcess:
         bind: bool = True,
         early: EarlyMember | None = None,
         records: tuple[str, ...] = (),
+        token: TokenWatch | None = None,
+        served: Callable[[], None] = lambda: None,
     ) -> None:
         self._cluster = cluster
         self._log = log_settings
@@ -112,7 +112,7 @@ class MemberProcess:
                 self._unbind()
                 raise
             self._report_unbound(error)
-        self.served: Callable[[], None] = lambda: None  # called whenever the member begins to serve
+        self._served = served  # called whenever the member begins to serve
         self._restarts = RestartBackoff()
         self._process: subprocess.Popen[bytes] | None = None
         self._channel: Channel[MemberMessage] | None = None
@@ -125,6 +125,9 @@ class MemberProcess:
         client = self._sockets.get("client")
         address = cluster.client if client is None else bound(cluster.client, client)
         self.url = url(address, tls=cluster.tls is not None and cluster.tls.required)
+        if token is not None:
+            token.listeners.append(partial(self._send_keys, token))
+            self._send_keys(token)
 
     @property
     def pid(self) -> int | None:
@@ -283,10 +286,6 @@ class MemberProcess:
         self._revocations = MemberRevocations(revoked)
         self._send(self._revocations)
 
-    def follow_token(self, token: TokenWatch) -> None:
-        token.listeners.append(partial(self._send_keys, token))
-        self._send_keys(token)
-
     def _send_keys(self, token: TokenWatch) -> None:
         if token.in_file is not None and token.current is not None:
             self._keys = MemberKeys(token.in_file.ca_keys, preferred=token.current.fingerprints[0])
@@ -312,7 +311,7 @@ class MemberProcess:
                     self.connections.began(self._channel)
                 log.info(events.MEMBER_READY, name=self._cluster.name, address=self.url, engine=self._cluster.engine)
                 self.serves = True
-                self.served()
+                self._served()
             case MemberWaits() as waits:
                 self.connections.waits = waits
             case MemberReport() as report:
@@ -339,29 +338,3 @@ class MemberProcess:
         for reason, lost in report.lost_lines.items():
             total = counted.values(metrics.EVENT_LOG_LOST, (reason,))[0]
             counted.set(metrics.EVENT_LOG_LOST, (reason,), total + lost)
-
-
-def member_of(config: Config, counted: Aggregate, opened: Opened, *, bind: bool = True) -> MemberProcess | None:
-    """Return the member process for the configuration, or None if the configuration has no embedded cluster."""
-    cluster = None if config.coordination is None else config.coordination.embedded
-    if cluster is None:
-        return None
-    member = MemberProcess(
-        cluster,
-        config.log,
-        counted,
-        hosts=config.admin.hosts,
-        # After a crash, the earlier member may still hold the addresses.
-        may_wait=bool(config.listeners) or opened.runtime.after_crash,
-        bind=bind,
-        early=opened.member,
-        records=tuple(str(path.absolute()) for path in opened.state.member_data_dir.places),
-    )
-    member.served = partial(_save_for_next_start, config, opened, member.orders)
-    return member
-
-
-def _save_for_next_start(config: Config, opened: Opened, orders: MemberStart) -> None:
-    early_member.save(config, opened.source, orders)
-    own_address.save(orders.cluster)
-    opened.state.member_data_dir.save(f"{orders.cluster.data_dir}\n".encode())

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from balancer.admin.api import Paths, json_response
+from balancer.admin.api import json_response
 from balancer.admin.changes import OutOfReachError, RefusedChangeError
 from balancer.admin.problems.kinds import BALANCER_NOT_READY, NOTIFY_FAILS, STOPPING, Problem
 from balancer.admin.problems.onsets import Onsets, keyed
@@ -27,6 +27,7 @@ from balancer.daemon.notify.news import Episode, Episodes, News
 from balancer.daemon.notify.services import format_of, service_of
 from balancer.daemon.notify.webhook import WebhookError, post
 from balancer.daemon.notify.webhook_file import with_url
+from balancer.daemon.part import Part, Stage, task
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 from balancer.transport.api.http_server import Request, Response
@@ -48,8 +49,8 @@ _PER_MESSAGE: Final = 100  # episodes in one message to the successor
 _UNTOLD: Final = (NOTIFY_FAILS.name, STOPPING.name)
 
 
-class Notifier:
-    """`survey()` returns the problems as the status lists them, and updates `onsets`. `paths` are for the admin API."""
+class Notifier(Part):
+    """`survey()` returns the problems as the status lists them, and updates `onsets`."""
 
     def __init__(
         self, survey: Callable[[], Awaitable[list[Problem]]], onsets: Onsets, cluster: ClusterParts | None
@@ -67,7 +68,7 @@ class Notifier:
         self._failing_since = 0.0
         self._retry_at = 0.0
         self._spent_until = 0.0  # each message moves this time on by SPACING
-        self.paths: Paths = {"/api/v1/notify/test": {"POST": self._test}}
+        self.paths = {"/api/v1/notify/test": {"POST": self._test}}
 
     def configure(self, settings: Notify | None) -> None:
         if settings == self._settings:
@@ -88,6 +89,7 @@ class Notifier:
     def problems(self) -> list[Problem]:
         return [NOTIFY_FAILS.problem(self._error)] if self._error else []
 
+    @task(Stage.SERVING, "notify")
     async def run(self) -> None:
         while not self._has_successor:
             self._changed.clear()

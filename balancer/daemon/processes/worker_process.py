@@ -8,7 +8,7 @@ import math
 import os
 import signal
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -67,6 +67,15 @@ class RefusedError(WorkerError):
     """A worker cannot carry out a request, for example because it cannot use the configuration."""
 
 
+class Receivers(NamedTuple):
+    """Who gets the messages that a worker sends by itself. The first two also get its slot."""
+
+    counters: Callable[[int, Counters], None]
+    outcomes: Callable[[int, Outcomes], None]
+    limit_use: Callable[[Mapping[int, int]], None]
+    login: Callable[[Received[Message]], None]
+
+
 class WorkerProcess:
     """A worker process, with the supervisor's end of its control channel. `spawn` creates it.
 
@@ -75,14 +84,7 @@ class WorkerProcess:
     signal ended the process.
     """
 
-    def __init__(
-        self,
-        slot: int,
-        process: Child,
-        counters: Callable[[int, Counters], None],
-        outcomes: Callable[[int, Outcomes], None],
-        limit_use: Callable[[Mapping[int, int]], None],
-    ) -> None:
+    def __init__(self, slot: int, process: Child, receivers: Receivers) -> None:
         loop = asyncio.get_running_loop()
         self.slot = slot
         self.pid = process.pid
@@ -93,11 +95,8 @@ class WorkerProcess:
         self.last_pong = Pong(0.0, 0.0, 0)
         self.ended: asyncio.Future[int] = loop.create_future()
         self.channel: Channel[Message]
-        self.on_login: Callable[[Received[Message]], None] = lambda received: None
         self._process = process
-        self._counters = counters
-        self._outcomes = outcomes
-        self._limit_use = limit_use
+        self._receivers = receivers
         self._hello: asyncio.Future[Hello] = loop.create_future()
         self._channel_ended = asyncio.Event()
         self._exit_descriptor = exit_descriptor(process.pid)
@@ -222,13 +221,13 @@ class WorkerProcess:
         received.close_descriptors()
         message = received.message
         if isinstance(message, Counters):
-            self._counters(self.slot, message)
+            self._receivers.counters(self.slot, message)
         elif isinstance(message, Outcomes):
-            self._outcomes(self.slot, message)
+            self._receivers.outcomes(self.slot, message)
         elif isinstance(message, SharedLimitUse):
-            self._limit_use(message.used)
+            self._receivers.limit_use(message.used)
         elif isinstance(message, LoginMessage):
-            self.on_login(received)
+            self._receivers.login(received)
         elif isinstance(message, Hello) and not self._hello.done():
             self._hello.set_result(message)
 
@@ -256,13 +255,7 @@ class WorkerProcess:
         self.ended.set_result(code)
 
 
-def spawn(
-    slot: int,
-    orders_for: Callable[[int, int], Start],
-    counters: Callable[[int, Counters], None],
-    outcomes: Callable[[int, Outcomes], None],
-    limit_use: Callable[[Mapping[int, int]], None],
-) -> WorkerProcess:
+def spawn(slot: int, orders_for: Callable[[int, int], Start], receivers: Receivers) -> WorkerProcess:
     """Start the worker of `slot` as a new process.
 
     `orders_for(slot, channel)` returns its orders. `channel` is the descriptor of the worker's control channel. Raises
@@ -280,7 +273,7 @@ def spawn(
         raise
     finally:
         theirs.close()
-    child = WorkerProcess(slot, process, counters, outcomes, limit_use)
+    child = WorkerProcess(slot, process, receivers)
     child.channel = Channel(ours, Message, received=child.received, lost=child.lost)
     return child
 

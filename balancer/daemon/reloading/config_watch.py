@@ -12,6 +12,7 @@ from balancer.clock import wall
 from balancer.config.reading.files import FILES_MAX
 from balancer.daemon.loading.file_states import Debouncer, FileState, state_of
 from balancer.daemon.loading.included_files import matching, may_be_listed
+from balancer.daemon.part import Part, Stage, task
 from balancer.daemon.privileges.privileges import as_starter
 from balancer.transport.scheduling.ticks import sleep_about
 
@@ -40,7 +41,7 @@ def look(path: str, include: Iterable[str] = ()) -> Look:
     return tuple(found)
 
 
-class ConfigWatch:
+class ConfigWatch(Part):
     """Watches one file, and the files that match the patterns of `include()`.
 
     While `wanted()` is true, `changed()` is called once after each change, as soon as the files have stopped changing.
@@ -77,6 +78,7 @@ class ConfigWatch:
             self._files.mark_read()
             self._changed()
 
+    @task(Stage.SOLE, "configuration watch")
     async def run(self) -> None:
         """Check the files regularly, until cancelled."""
         began = False

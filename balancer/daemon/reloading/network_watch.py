@@ -11,12 +11,14 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from balancer.admin.problems.kinds import ADDRESS_LIST_UNUSABLE, Problem
 from balancer.clock import monotonic
 from balancer.config.model.config import is_secret
 from balancer.config.model.network_lists import FILE, is_file
 from balancer.daemon.loading.file_contents import FileContents
 from balancer.daemon.loading.file_states import PATHS_PER_SECOND, Debouncer, Look, look_at
 from balancer.daemon.loading.network_files import excess
+from balancer.daemon.part import Part, Stage, task
 from balancer.daemon.reloading.reload import Reloader
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
@@ -41,7 +43,7 @@ class _Watched:
     read_at: float = 0.0
 
 
-class NetworkWatch:
+class NetworkWatch(Part):
     """`read` asks the process of `loader.Loader`."""
 
     def __init__(self, use: Reloader, read: Callable[[Sequence[str]], Awaitable[FileContents]]) -> None:
@@ -49,10 +51,10 @@ class NetworkWatch:
         self._read = read
         self._watched: dict[str, _Watched] = {}
 
-    @property
-    def problems(self) -> list[str]:
-        return [each.problem for each in self._watched.values() if each.problem]
+    def problems(self) -> list[Problem]:
+        return [ADDRESS_LIST_UNUSABLE.problem(each.problem) for each in self._watched.values() if each.problem]
 
+    @task(Stage.SOLE, "address lists")
     async def run(self) -> None:
         files = None
         entries: list[str] = []

@@ -61,13 +61,16 @@ class Reloader:
         included: Included,
         texts: Texts,
         on_result: Callable[[ReloadResult], None],
+        *,
+        shared: Callable[[], dict[str, bytes]] = dict,
+        on_texts: Callable[[Texts], None] = lambda texts: None,
     ) -> None:
         self.texts = texts
-        self.shared: Callable[[], dict[str, bytes]] = dict
+        self.shared = shared
         self._gatherer = gatherer
         self._applier = applier
         self._on_result = on_result
-        self.on_texts: Callable[[Texts], None] = lambda texts: None  # gets the files of each applied reload
+        self._on_texts = on_texts  # gets the files of each applied reload
         self._included = included  # as the configuration in use has found them
         # These three have the values of the last `Target`.
         self._as_read = Config(listeners=(), routes=(), pools=())
@@ -306,7 +309,7 @@ class Reloader:
             self._included = inputs.file.included
             self.texts = proposal.file.texts
             use_secrets(shared_in(self.texts).get(SECRETS))
-            self.on_texts(self.texts)
+            self._on_texts(self.texts)
             self._gatherer.certificates.retry()
             self._report_reload(result)
         return result

@@ -14,6 +14,7 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from msgspec.structs import replace
 
 from balancer.admin.changes import TransientRefusal
+from balancer.admin.problems.kinds import FILE_NEEDS_CARE, Problem
 from balancer.clock import monotonic, wall
 from balancer.config.model.config import is_secret
 from balancer.config.model.errors import UNREAD
@@ -24,6 +25,7 @@ from balancer.daemon.loading.login_files import LOGIN_PREFIX
 from balancer.daemon.loading.password_files import PREFIX
 from balancer.daemon.loading.tls_files import TlsFiles, tls_files, watched_files
 from balancer.daemon.loading.worker_files import error_pages, passwords
+from balancer.daemon.part import Part, Stage, task
 from balancer.daemon.reloading.reload import Reloader
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
@@ -37,7 +39,7 @@ EVERY = 1.0  # seconds between two checks
 LASTS = 10.0
 
 
-class ReplacedFiles:
+class ReplacedFiles(Part):
     """Watches the TLS files, error pages and files with passwords of the configuration in use. `read` returns their
     contents. It asks the process of `loader.Loader`, which has permission to read these files. With `reread`, it does
     not assume that the contents in use come from the present files.
@@ -59,11 +61,11 @@ class ReplacedFiles:
         self._since: dict[str, float] = {}  # for each problem, the time when it was first found
         self._logged: set[str] = set()
 
-    @property
-    def problems(self) -> list[str]:
+    def problems(self) -> list[Problem]:
         """Return the problems that keep replaced files out of use. Problems younger than LASTS seconds are left out."""
-        return [problem for problem in self._since if problem in self._logged]
+        return [FILE_NEEDS_CARE.problem(text) for text in self._since if text in self._logged]
 
+    @task(Stage.SOLE, "replaced files")
     async def run(self) -> None:
         """Check the files regularly, until cancelled."""
         for path, content in self._use.generation.files.items():

@@ -209,6 +209,10 @@ class StateFolder:
             file.may_write = True
             file.flush()
 
+    def leave_to_successor(self) -> None:
+        for file in (self.decisions, self.deployment_marks, self.session_history, self.history):
+            file.may_write = False
+
     def own(self) -> None:
         """Save all files, and delete the earlier ones. Call this when no other daemon runs any more."""
         self.begin_saving()

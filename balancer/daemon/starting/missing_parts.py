@@ -23,6 +23,7 @@ from balancer.daemon.loading.tls_files import Purpose, site_files
 from balancer.daemon.loading.unusable_tls import can_offer_tls
 from balancer.daemon.loading.worker_files import error_pages, served_paths
 from balancer.daemon.messages.worker import Prepare
+from balancer.daemon.part import Part, Stage, task
 from balancer.daemon.secret_files import read_named
 from balancer.daemon.workers import access_log_file
 from balancer.proxy.upstream import buffer_directory
@@ -77,8 +78,16 @@ class _Part(NamedTuple):
                 return bool(buffer_directory.folder_problem())
 
 
-class MissingParts:
-    def __init__(self, config: Config, files: Mapping[str, bytes]) -> None:
+class MissingParts(Part):
+    def __init__(
+        self,
+        config: Config,
+        files: Mapping[str, bytes],
+        generation: Callable[[], Prepare],
+        reopen_log: Callable[[str], None],
+    ) -> None:
+        self._generation = generation
+        self._reopen_log = reopen_log
         self._missing = [part for part in dict.fromkeys(_parts_of(config)) if part.is_missing(files)]
         self._thread = LookUpThreads(1)
         for part in self._missing:
@@ -90,11 +99,12 @@ class MissingParts:
     def has_log(self, path: str) -> bool:
         return _Part(_Kind.LOG, path) in self._missing
 
-    async def run(self, generation: Callable[[], Prepare], reopen_log: Callable[[str], None]) -> None:
+    @task(Stage.SERVING, "missing parts")
+    async def run(self) -> None:
         """Return when each part is there, or has left the configuration."""
         while self._missing:
             await asyncio.sleep(EVERY)
-            in_use = generation()
+            in_use = self._generation()
             wanted = set(_parts_of(in_use.config))
             self._missing = [part for part in self._missing if part in wanted]
             for part in list(self._missing):
@@ -105,7 +115,7 @@ class MissingParts:
                 self._missing.remove(part)
                 log.info(events.PART_FOUND, part=part.name)
                 if part.kind is _Kind.LOG:
-                    reopen_log(part.name)
+                    self._reopen_log(part.name)
 
 
 def can_serve(config: Config) -> bool:

@@ -14,6 +14,7 @@ from typing import Final, NamedTuple
 from balancer.config.model import Config
 from balancer.config.model.effective_access_log import NO_FILES, log_places
 from balancer.daemon.messages.worker import ReopenLogs
+from balancer.daemon.part import Part, Stage, task
 from balancer.daemon.privileges import root_paths
 from balancer.daemon.privileges.privileges import PrivilegeError
 from balancer.daemon.processes.worker_process import WorkerProcess
@@ -35,7 +36,7 @@ class _State(NamedTuple):
     version: tuple[int, ...]
 
 
-class RotationWatch:
+class RotationWatch(Part):
     """Calls `reopen` with each path that may no longer lead to the file that the workers have open."""
 
     def __init__(self, reopen: Callable[[str], None]) -> None:
@@ -48,6 +49,7 @@ class RotationWatch:
         self._paths = log_places(config).keys() - NO_FILES
         self._configured.set()
 
+    @task(Stage.SERVING, "log rotation")
     async def run(self) -> None:
         watches: dict[str, asyncio.Task[None]] = {}
         self._configured.set()

@@ -13,18 +13,22 @@ import msgspec
 
 from balancer.config.model import Config, ResolvedBackend
 from balancer.config.model.pools import REGISTERED_MAX
+from balancer.config.reading.files import Texts
+from balancer.config.reading.shared_parts import shared_in
 from balancer.config.renames import NO_RENAMES, Renames
 from balancer.daemon.messages.worker import Prepare
 from balancer.daemon.workers.backend_slots import Resolution, is_name, with_slots
 from balancer.daemon.workers.retiring_slots import RetiringSlots
 from balancer.daemon.workers.shared_memory import (
     CONNECTION_COLUMNS,
+    ROWS_MIN,
     Allocator,
     Area,
     SharedMemory,
     SlotAllocator,
     SlotsExhaustedError,
 )
+from balancer.daemon.workers.usable_cores import usable_cores
 from balancer.telemetry.aggregate import Aggregate
 from balancer.telemetry.registry import FULL_SWEEP_AFTER, Known
 from balancer.transport.scheduling.ticks import sleep_about
@@ -52,6 +56,15 @@ def room_for(config: Config) -> int:
     containers = 0 if config.containers is None else CONTAINERS
     found = min(REGISTERED_MAX * sum(pool.backends_from is not None for pool in config.pools), FOUND_MAX)
     return written + services + containers + found
+
+
+def memory_for(config: Config, texts: Texts, socket_slots: int) -> SharedMemory:
+    rows = max(config.workers, ROWS_MIN, socket_slots)
+    backends = room_for(config)
+    if shared_in(texts):  # the start may not know the version that it will serve
+        rows = max(rows, usable_cores())
+        backends += SHARED_BACKENDS
+    return SharedMemory.create(rows=rows, backends=backends, clients=config.rate_limit_clients)
 
 
 class SharedMemorySlots:

@@ -24,7 +24,14 @@ from balancer.daemon.messages.worker import (
     Restrict,
     Start,
 )
-from balancer.daemon.processes.worker_process import IDLE_MAX, RefusedError, WorkerError, WorkerProcess, spawn
+from balancer.daemon.processes.worker_process import (
+    IDLE_MAX,
+    Receivers,
+    RefusedError,
+    WorkerError,
+    WorkerProcess,
+    spawn,
+)
 from balancer.daemon.workers import access_log_file
 from balancer.daemon.workers.installed_package import advice
 from balancer.daemon.workers.listening_sockets import ListeningSockets
@@ -71,19 +78,23 @@ class Workers:
         generation: Callable[[], Prepare],
         on_report: Callable[[int, Counters], None],
         on_exit: Callable[[int], None],
+        on_login: Callable[[Received[Message]], None] = lambda received: None,
+        limit_use: Callable[[Mapping[int, int]], None] = lambda used: None,
+        lifeline: Callable[[], int] = lambda: -1,
         accept: bool = True,
     ) -> None:
         """With `accept=False`, workers start, but accept no connections until `let_accept` is called.
 
-        `private` is as in `Start`. `generation()` returns the generation in use. The callbacks get the worker's slot.
+        `private` is as in `Start`. `generation()` returns the generation in use. `on_report` and `on_exit` get the
+        worker's slot. `limit_use` gets the reports about shared rate limits. `lifeline()` returns the descriptor of the
+        workers' end, if there is a keeper.
         """
         self.gate = SharedLock()
         self._inboxes = [connection_balancing.pair() for _ in range(memory.rows)]
         self.lending = SocketAssignment(bindings, self._inboxes, self._accepting)
-        # A callback for each worker's report about its use of shared rate limits. Set it before the workers start.
-        self.limit_use: Callable[[Mapping[int, int]], None] = lambda used: None
-        self.on_login: Callable[[Received[Message]], None] = lambda received: None  # likewise, for a LoginMessage
-        self.lifeline = -1  # likewise: the descriptor of the workers' end, if there is a keeper
+        self._on_login = on_login
+        self._lifeline = lifeline
+        self.limit_use = limit_use
         self.restarts_total = 0
         self.last_death = -inf  # when a worker has last ended without being asked to
         self.started = asyncio.Event()  # each slot has had a worker that serves
@@ -168,6 +179,11 @@ class Workers:
         for child in self.living():
             child.send(message)
 
+    def restrict(self, message: Restrict) -> None:
+        if message != self.restrictions:
+            self.restrictions = message
+            self.send_all(message)
+
     async def until_responsive(self) -> None:
         """Wait until each worker has answered a ping, or was killed for its silence."""
         for child in self.ready():
@@ -232,10 +248,11 @@ class Workers:
         """Start the worker of `slot`, and wait until it serves."""
         self._restarts.setdefault(slot, RestartBackoff())
         try:
-            child = spawn(slot, self._orders, self._on_report, self._standings.outcomes, self.limit_use)
+            child = spawn(
+                slot, self._orders, Receivers(self._on_report, self._standings.outcomes, self.limit_use, self._on_login)
+            )
         except OSError as error:
             raise WorkerError(f"worker {slot} cannot be started: {error.strerror}") from error
-        child.on_login = self.on_login
         self._children[slot] = child
         log.info(events.WORKER_STARTED, worker=slot, pid=child.pid)
         hello = await child.hello(START_IDLE_MAX)
@@ -274,7 +291,7 @@ class Workers:
             limits=self._memory.limits,
             queues=self._memory.queues,
             private=self._private,
-            lifeline=self.lifeline,
+            lifeline=self._lifeline(),
             needs_logs=not self._may_accept.is_set(),
         )
 

@@ -144,18 +144,17 @@ class VirtualDaemon:
         if (token := opened.state.generated_token.content) and not loaded.config.admin.token_file:
             self.admin_headers["authorization"] = f"Bearer {token.decode().strip()}"
         await parts.reloader.start(loaded.config, dict(loaded.files), parts.workers.slots)
-        is_sole = asyncio.Event()
-        self._background(parts.run(is_sole))
+        self._background(parts.run())
         if has_predecessor:
             self._background(parts.workers.start())
             await parts.workers.all_prepared()
             return
         opened.state.own()
-        is_sole.set()
+        parts.parts.sole.set()
         if parts.stored_deployments is not None:
             await parts.stored_deployments.begin()
         await parts.workers.start()
-        parts.view.ready = True
+        parts.view.show_phase(ready=True, draining=False, has_successor=False)
 
     def reload(self, text: str) -> None:
         self.write(text)

@@ -86,9 +86,10 @@ routes: [{{name: all, respond: {{status: 204}}}}]
         self.counted = Aggregate()
         self.config = self.file
         self.used = asyncio.Event()
-        self.certificates = AutomaticCertificates(cast(Workers, self.workers), self.counted, Random(1), parts)
+        self.certificates = AutomaticCertificates(
+            cast(Workers, self.workers), self.counted, Random(1), self.reapply, parts
+        )
         cast(Any, self.certificates._process).ask = cast(Any, self.certificates._placeholders).ask = self.ask
-        self.certificates.on_change(self.reapply)
 
     async def ask(self, question: Question, publish: Publish | None = None) -> Answer:
         if isinstance(question, MakePlaceholder):

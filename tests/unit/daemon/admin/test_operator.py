@@ -58,7 +58,7 @@ def test_a_command_acts_where_its_backend_lives(
     tmp_path: Path, entry: model.Backend, lives: str, asked: bool | None, everywhere: bool
 ) -> None:
     async def scenario(balancer: Balancer) -> None:
-        balancer.operator.has_cluster_deployment = lambda pool: lives == "deployed"
+        balancer.operator._has_cluster_deployment = lambda pool: lives == "deployed"
         outcome = await balancer.change(drained=True, everywhere=asked, author=Author("alice@n1", "disk full"))
         assert outcome.everywhere == everywhere
         assert balancer.live.values.drained_by("web", "a") == ("cluster" if everywhere else "balancer",)

@@ -17,9 +17,9 @@ async def test_tokens_follow_their_files(tmp_path: Path, unusable: bytes | None)
     assert await tokens.current() == Tokens("new-full", "read")
     read.write_text("new-read\n")
     assert await tokens.current() == Tokens("new-full", "new-read")
-    assert tokens.problems == []
+    assert tokens.problems() == []
     full.unlink()
     if unusable is not None:
         full.write_bytes(unusable)
     assert await tokens.current() == Tokens("new-full", "new-read")
-    assert len(tokens.problems) == 1
+    assert len(tokens.problems()) == 1

@@ -88,8 +88,8 @@ class Scene:
             if status != CLOSES and not writer.is_closing():
                 writer.write(f"HTTP/1.1 {status} X\r\n{self.fields}Content-Length: {len(body)}\r\n\r\n{body}".encode())
 
-    def restart(self) -> None:
-        self.providers.close()
+    async def restart(self) -> None:
+        await self.providers.close()
         self.providers = providers.Providers(self.file, self._standing, self.sent.append)
 
     def generation(self, **logins: Any) -> Prepare:
@@ -252,12 +252,12 @@ async def test_the_next_daemon_has_the_keys_while_the_provider_is_down(tmp_path:
         await until(scene.file.exists)
         saving.cancel()
         scene.answers[DISCOVERY] = 503, ""
-        scene.restart()
+        await scene.restart()
         assert replace(await scene.start(), error="") == good
         saved = json.loads(scene.file.read_bytes())
         for change in ({"version": 2}, {"providers": [saved["providers"][0] | {"time": 0}]}):
             scene.file.write_text(json.dumps(saved | change))
-            scene.restart()
+            await scene.restart()
             assert not (await scene.start()).keys
 
 

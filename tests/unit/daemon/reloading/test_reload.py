@@ -241,7 +241,9 @@ class Scene:
             containers=containers,
             live=cast(AppliedDecisions, self.live),
             health=cast(HealthChecks, FakeHealth()),
-            certificates=AutomaticCertificates(cast(Workers, self.workers), Aggregate(), Random(1)),
+            certificates=AutomaticCertificates(
+                cast(Workers, self.workers), Aggregate(), Random(1), lambda: self.reloader.reapply()
+            ),
             session_secret=SessionSecret(loaded(folder.path / "session-secret")),
         )
         applier = Applier(

@@ -140,19 +140,19 @@ def test_a_key_that_does_not_match_is_logged_and_tried_again_after_a_change(cloc
     it.replace("a")
     with capture_logs() as logged:
         it.look(3)
-        assert (logged, it.watch.problems) == ([], [])
+        assert (logged, it.watch.problems()) == ([], [])
         clock[0] += LASTS
         it.look(3)
         assert [line["problem"] for line in logged] == ["a.key is not the key of a"]
-        assert it.watch.problems == ["a.key is not the key of a"]
+        assert [each.text for each in it.watch.problems()] == ["a.key is not the key of a"]
         it.replace("b", "b.key")
         it.look(3)
         assert it.asked == [["a"], ["a", "b"]], "what did not fit may fit by now"
-        assert it.watch.problems == ["a.key is not the key of a"]
+        assert [each.text for each in it.watch.problems()] == ["a.key is not the key of a"]
         del it.unfit["a"]
         it.replace("a.key")
         it.look(3)
-        assert it.watch.problems == []
+        assert it.watch.problems() == []
         assert len(logged) == 1
     assert it.generation.files == dict.fromkeys(it.disk, b"new")
 

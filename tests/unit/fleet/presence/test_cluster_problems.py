@@ -48,7 +48,6 @@ class Balancer:
         self.not_ready: str | None = None
         self.versions: dict[str, int] = {}
         self.on_trial = False
-        self.problem_view = ProblemView(None, SimpleNamespace(latest_attempts=list, latest=list))
         self.fingerprint = SimpleNamespace(of=lambda _config: asyncio.sleep(0, ""))
         self.link = link = store.link(name, embedded=False)
         self.nodes = nodes.Nodes(link)
@@ -60,7 +59,9 @@ class Balancer:
         self.told = ToldIncidents(link, self.nodes)
         self.token = SimpleNamespace(fingerprints=())
         self.problems.connect(lambda: self.config)
-        self.problem_view.of_others = self.problems.of_others
+        self.problem_view = ProblemView(
+            None, SimpleNamespace(latest_attempts=list, latest=list), self.problems.of_others
+        )
         follower = SimpleNamespace(numbers=lambda: self.versions, is_on_trial=lambda: self.on_trial)
         self.report = own_report.OwnReport(self, self, follower)
         self.reports.connect(self.report.current)
