@@ -135,7 +135,8 @@ async def running(folder: Path, tls: ssl.SSLContext | None = None) -> AsyncItera
         yield scene
     finally:
         scene.answering.set()
-        for each in (scene.providers, scene.worker, scene.supervisor, server):
+        await scene.providers.close()
+        for each in (scene.worker, scene.supervisor, server):
             each.close()
     assert not errors
 
