@@ -24,17 +24,17 @@ class _Version(msgspec.Struct, frozen=True):
 
 def version_of(data: bytes) -> int:
     """Raises UnreadableJsonError."""
-    return _decode(data, _Version).version
+    return decode_json(data, _Version).version
 
 
 def decode[T](data: bytes, kind: type[T], version: int) -> T:
     """Return the object in `data`. Raises UnreadableJsonError if the data is damaged or has another version."""
     if (found := version_of(data)) != version:
         raise UnreadableJsonError(f"it has version {found}, and this program reads version {version}")
-    return _decode(data, kind)
+    return decode_json(data, kind)
 
 
-def _decode[T](data: bytes, kind: type[T]) -> T:
+def decode_json[T](data: bytes, kind: type[T]) -> T:
     try:
         return msgspec.json.decode(data, type=kind)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:

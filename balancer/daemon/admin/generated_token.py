@@ -10,8 +10,9 @@ import stat
 from contextlib import suppress
 from typing import Final
 
-from balancer.daemon.loading.file_states import Look, look_at
+from balancer.daemon.loading.file_states import look_at
 from balancer.daemon.saved_state.saved_file import SavedFile
+from balancer.disk.file_watch import FileWatch
 
 TOKEN: Final = re.compile(r"[0-9a-f]{64}")
 
@@ -19,7 +20,7 @@ TOKEN: Final = re.compile(r"[0-9a-f]{64}")
 class GeneratedToken:
     def __init__(self, file: SavedFile) -> None:
         self._file = file
-        self._seen: dict[str, Look] = {}
+        self._watch = FileWatch({}, was_read=True)
         self.value = (file.content or b"").decode("ascii", "replace").strip()
         if not TOKEN.fullmatch(self.value) or self._is_exposed():
             self._replace()
@@ -41,7 +42,6 @@ class GeneratedToken:
 
     async def replace_if_deleted(self) -> None:
         """Without the file, no command would work. An operator deletes it to revoke the token."""
-        if (seen := await look_at(self._paths_of_file)) != self._seen:
-            self._seen = seen
-            if self._file.was_changed_outside():
-                self._replace()
+        seen = await look_at(self._paths_of_file)
+        if self._watch.take_change(seen, at_once=True) and self._file.was_changed_outside():
+            self._replace()

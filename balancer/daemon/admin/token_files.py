@@ -11,9 +11,10 @@ from balancer.admin.problems.kinds import FILE_NEEDS_CARE, Problem
 from balancer.admin.tokens import Tokens
 from balancer.config.model import Admin
 from balancer.daemon.admin.generated_token import GeneratedToken
-from balancer.daemon.loading.file_states import Look, look_at
+from balancer.daemon.loading.file_states import look_at
 from balancer.daemon.part import Part
 from balancer.daemon.secret_files import read_named
+from balancer.disk.file_watch import FileWatch
 from balancer.disk.text_encoding import EncodingError, decoded
 from balancer.fleet.token_watch import TokenWatch
 from balancer.telemetry import events
@@ -31,7 +32,7 @@ class TokenFiles(Part):
         self._paths = [path for path in (admin.token_file, admin.read_token_file) if path]
         self._tokens = first
         self._generated = generated
-        self._seen: dict[str, Look] = {}
+        self._watch = FileWatch()
         self._problems: list[Problem] = []
 
     def problems(self) -> list[Problem]:
@@ -57,8 +58,7 @@ class TokenFiles(Part):
         return self._cluster.signers((await self._written()).full)
 
     async def _written(self) -> Tokens:
-        if self._paths and (seen := await look_at(self._paths)) != self._seen:
-            self._seen = seen
+        if self._paths and self._watch.take_change(await look_at(self._paths), at_once=True):
             self._problems = []
             full = self._usable_token(self._admin.token_file) or self._tokens.full
             read = self._usable_token(self._admin.read_token_file) or self._tokens.read

@@ -1,7 +1,4 @@
-"""The state of a file on disk, and the rule by which all watchers decide that it has changed and is at rest.
-
-A file is at rest when two checks in a row find the same state. Before that, its writer may still be at work.
-"""
+"""Looks at files for their watchers. `balancer.disk.file_watch` decides what counts as a change."""
 
 import asyncio
 import os
@@ -13,7 +10,6 @@ from balancer.daemon.privileges.root_paths import rights_to_read
 PATHS_PER_SECOND = 500  # this takes 0.3 % of a core; with more paths, a watcher checks less often
 # Even on a busy machine, fewer seconds pass between reading a file and its first check.
 BEFORE_FIRST_CHECK = 60.0
-_UNKNOWN = sentinel("_UNKNOWN")
 
 
 class FileState(NamedTuple):
@@ -29,33 +25,6 @@ class FileState(NamedTuple):
 
 type Look = FileState | None
 """None if this process cannot see the file."""
-
-
-class Debouncer:
-    """Follows the state of a file, or of a group of files. At first, their content counts as unread."""
-
-    def __init__(self) -> None:
-        self.rests = False
-        self._last: object = _UNKNOWN
-        self._read: object = _UNKNOWN
-
-    @property
-    def has_changed(self) -> bool:
-        return self._last != self._read
-
-    @property
-    def is_due(self) -> bool:
-        return self.has_changed and self.rests
-
-    def observe(self, state: object) -> None:
-        self.rests = state == self._last
-        self._last = state
-
-    def mark_read(self) -> None:
-        self._read = self._last
-
-    def mark_unread(self) -> None:
-        self._read = _UNKNOWN
 
 
 def state_of(path: str, *, follow_symlinks: bool = True) -> Look:

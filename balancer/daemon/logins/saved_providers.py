@@ -10,11 +10,9 @@ from balancer.clock import wall
 from balancer.config.model import Provider
 from balancer.daemon.logins.documents import Metadata
 from balancer.daemon.logins.known_provider import KnownProvider
-from balancer.disk.saved_json import UnreadableJsonError, decode, replace_file
+from balancer.daemon.saved_state.cache_file import CacheFile
+from balancer.disk.saved_json import decode
 from balancer.telemetry import events
-from balancer.telemetry.logs import get_logger
-
-log = get_logger()
 
 VERSION: Final = 1
 AGE_MAX: Final = 7 * 86400.0  # seconds; longer than an outage, but old keys may have been withdrawn
@@ -34,18 +32,9 @@ class _File(msgspec.Struct, frozen=True):
 
 
 class SavedProviders:
-    """Errors are only logged."""
-
     def __init__(self, path: Path) -> None:
-        self._path = path
-        self._entries: list[_Entry] = []
-        self._is_failing = False
-        try:
-            self._entries = decode(path.read_bytes(), _File, VERSION).providers
-        except FileNotFoundError:
-            pass
-        except (OSError, UnreadableJsonError) as error:
-            log.warning(events.PROVIDERS_UNREADABLE, path=str(path), error=str(error))
+        self._file = CacheFile(path, events.PROVIDERS_UNREADABLE, events.PROVIDERS_NOT_SAVED)
+        self._entries = self._file.load(lambda data: decode(data, _File, VERSION).providers) or []
 
     def restore(self, known: KnownProvider) -> None:
         for each in self._entries:
@@ -60,11 +49,5 @@ class SavedProviders:
         ]
         if entries == self._entries:
             return
-        try:
-            replace_file(self._path, msgspec.json.encode(_File(VERSION, entries)) if entries else None)
-        except OSError as error:
-            if not self._is_failing:
-                log.warning(events.PROVIDERS_NOT_SAVED, path=str(self._path), error=error.strerror or str(error))
-            self._is_failing = True
-        else:
-            self._entries, self._is_failing = entries, False
+        if self._file.save(msgspec.json.encode(_File(VERSION, entries)) if entries else None):
+            self._entries = entries

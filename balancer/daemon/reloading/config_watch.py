@@ -10,10 +10,11 @@ from collections.abc import Callable, Iterable
 
 from balancer.clock import wall
 from balancer.config.reading.files import FILES_MAX
-from balancer.daemon.loading.file_states import Debouncer, FileState, state_of
+from balancer.daemon.loading.file_states import FileState, state_of
 from balancer.daemon.loading.included_files import matching, may_be_listed
 from balancer.daemon.part import Part, Stage, task
 from balancer.daemon.privileges.privileges import as_starter
+from balancer.disk.file_watch import FileWatch
 from balancer.transport.scheduling.ticks import sleep_about
 
 EVERY = 0.5  # seconds between two checks
@@ -58,7 +59,7 @@ class ConfigWatch(Part):
         self._include = include
         self._changed = changed
         self._wanted = wanted
-        self._files = Debouncer()
+        self._files = FileWatch()
 
     def begin(self, now: Look, time: float) -> None:
         """Process the first check. `now` is the state of the files, and `time` is the Unix time of the check.
@@ -66,16 +67,13 @@ class ConfigWatch(Part):
         If a file changed shortly before the first check, the configuration may have been read before this change. So
         the file then counts as changed.
         """
-        self._files = Debouncer()
-        self._files.observe(now)
-        if not any(state.is_recent(time) for _, state in now or ()):
-            self._files.mark_read()
+        self._files = FileWatch(now, was_read=not any(state.is_recent(time) for _, state in now or ()))
 
     def seen(self, now: Look) -> None:
         """Process a later check."""
-        self._files.observe(now)
-        if now is not None and self._files.is_due:
-            self._files.mark_read()
+        if now is None:
+            self._files.observe(now)
+        elif self._files.take_change(now):
             self._changed()
 
     @task(Stage.SOLE, "configuration watch")

@@ -16,10 +16,11 @@ from balancer.clock import monotonic
 from balancer.config.model.config import is_secret
 from balancer.config.model.network_lists import FILE, is_file
 from balancer.daemon.loading.file_contents import FileContents
-from balancer.daemon.loading.file_states import PATHS_PER_SECOND, Debouncer, Look, look_at
+from balancer.daemon.loading.file_states import PATHS_PER_SECOND, Look, look_at
 from balancer.daemon.loading.network_files import excess
 from balancer.daemon.part import Part, Stage, task
 from balancer.daemon.reloading.reload import Reloader
+from balancer.disk.file_watch import FileWatch
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 from balancer.transport.scheduling.ticks import sleep_about
@@ -35,7 +36,7 @@ RETRY_AFTER: Final = 10.0  # a problem can end without a change of the file, suc
 
 @dataclass
 class _Watched:
-    file: Debouncer
+    file: FileWatch
     changed_at: float
     due_since: float | None  # None if the present content was read
     in_use: bytes
@@ -70,7 +71,7 @@ class NetworkWatch(Part):
     async def _check(self, entry: str, in_use: bytes) -> None:
         look = await _look(entry)
         now = monotonic()
-        watched = self._watched.setdefault(entry, _Watched(Debouncer(), now, now, in_use))
+        watched = self._watched.setdefault(entry, _Watched(FileWatch(), now, now, in_use))
         watched.file.observe(look)
         if not watched.file.rests:
             watched.changed_at = now

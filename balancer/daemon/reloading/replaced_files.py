@@ -20,13 +20,14 @@ from balancer.config.model.config import is_secret
 from balancer.config.model.errors import UNREAD
 from balancer.config.model.login_files import login_files
 from balancer.daemon.loading.file_contents import FileContents
-from balancer.daemon.loading.file_states import PATHS_PER_SECOND, Debouncer, Look, look_at
+from balancer.daemon.loading.file_states import PATHS_PER_SECOND, Look, look_at
 from balancer.daemon.loading.login_files import LOGIN_PREFIX
 from balancer.daemon.loading.password_files import PREFIX
 from balancer.daemon.loading.tls_files import TlsFiles, tls_files, watched_files
 from balancer.daemon.loading.worker_files import error_pages, passwords
 from balancer.daemon.part import Part, Stage, task
 from balancer.daemon.reloading.reload import Reloader
+from balancer.disk.file_watch import FileWatch
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 from balancer.transport.scheduling.ticks import sleep_about
@@ -55,7 +56,7 @@ class ReplacedFiles(Part):
         self._reread = reread
         self._use = use
         self._read = read
-        self._files: dict[str, Debouncer] = {}
+        self._files: dict[str, FileWatch] = {}
         self._examining: set[str] = set()  # the files that changed last
         self._unused: set[str] = set()  # the files whose new contents are unusable or do not fit together
         self._since: dict[str, float] = {}  # for each problem, the time when it was first found
@@ -70,9 +71,9 @@ class ReplacedFiles(Part):
         """Check the files regularly, until cancelled."""
         for path, content in self._use.generation.files.items():
             if self._reread:
-                self._begin(path, None, was_read=False)
+                self._files[path] = FileWatch(None)
             elif content == UNREAD:
-                self._begin(path, None, was_read=True)  # it counts as changed as soon as it exists
+                self._files[path] = FileWatch(None, was_read=True)  # it counts as changed as soon as it exists
         self._read_again(self._examining)  # an error has interrupted the last run
         config = None
         paths: list[str] = []
@@ -89,25 +90,17 @@ class ReplacedFiles(Part):
 
     async def looked(self, found: Mapping[str, Look]) -> None:
         """Process the result of a check. `found` has the present state of each file."""
+        changed = set()
         for path, look in found.items():
-            if path in self._files:
-                self._files[path].observe(look)
-            else:
-                self._begin(path, look, was_read=look is not None and not look.is_recent(wall()))
+            if path not in self._files:
+                self._files[path] = FileWatch(look, was_read=look is not None and not look.is_recent(wall()))
+            elif self._files[path].take_change(look):
+                changed.add(path)
         self._files = {path: self._files[path] for path in found}
-        changed = {path for path, file in self._files.items() if file.is_due}
         if changed:
-            for path in changed:
-                self._files[path].mark_read()
             self._examining = changed
             await self._examine(changed)
         self._log_what_lasts()
-
-    def _begin(self, path: str, look: Look, *, was_read: bool) -> None:
-        file = self._files[path] = Debouncer()
-        file.observe(look)
-        if was_read:
-            file.mark_read()
 
     def _read_again(self, paths: Iterable[str]) -> None:
         for path in self._files.keys() & paths:

@@ -19,6 +19,7 @@ from balancer.daemon.privileges import root_paths
 from balancer.daemon.privileges.privileges import PrivilegeError
 from balancer.daemon.processes.worker_process import WorkerProcess
 from balancer.daemon.workers.access_log_file import make_ready
+from balancer.disk.file_watch import FileWatch
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 from balancer.transport.scheduling.threads import LookUpThreads
@@ -63,14 +64,13 @@ class RotationWatch(Part):
                     watches[path] = tasks.create_task(self._watch(path))
 
     async def _watch(self, path: str) -> None:
-        handled = None
+        watch = FileWatch()
         was_missing = False
         while True:
             await asyncio.sleep(INTERVAL)
             state = await self._threads.run(partial(_state, path))
             # logrotate creates the new file just after the rename, and reports an error if we were faster.
-            if state != handled and (state.exists or was_missing):
-                handled = state
+            if watch.take_change(state, at_once=state.exists or was_missing):
                 self._reopen(path)
             was_missing = not state.exists
 

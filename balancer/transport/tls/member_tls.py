@@ -16,6 +16,7 @@ import msgspec
 
 from balancer.clock import wall
 from balancer.config import model
+from balancer.disk.file_watch import FileWatch
 from balancer.transport.tls.contexts import Contexts, client_context, server_context
 from balancer.transport.tls.key_pairs import Files, UnusableFileError, load_pair
 from balancer.transport.tls.listener_context import ListenerContext
@@ -55,7 +56,7 @@ class MemberTls:
     def __init__(self, tls: model.ClusterTls) -> None:
         self._tls = tls
         self._contexts = _contexts(tls, _read(tls))
-        self._last = self._contexts.files
+        self._watch = FileWatch(self._contexts.files)
         self._refused: tuple[Files, str] = ({}, "")
 
     @property
@@ -108,13 +109,13 @@ class MemberTls:
             files = _read(self._tls)
         except UnusableFileError as error:
             return str(error)
-        before, self._last = self._last, files
+        self._watch.observe(files)
         if files == self._contexts.files:
             return ""
         refused, problem = self._refused
         if files == refused:
             return problem
-        if files != before:
+        if not self._watch.rests:
             return ""
         try:
             self._contexts = _renewed(self._tls, files)

@@ -24,13 +24,14 @@ from balancer.config.labels.extension import extended, without_leaks
 from balancer.config.labels.translation import Surroundings, Translation, translate
 from balancer.config.model import Backend, Config, Containers
 from balancer.daemon.privileges.runtime_dir import KNOWN_CONTAINERS
+from balancer.daemon.saved_state.cache_file import CacheFile
 from balancer.daemon.sources.containers.container_api import ContainerApi
 from balancer.daemon.sources.containers.follower import Follower
 from balancer.daemon.sources.containers.known_containers import KnownContainers
 from balancer.daemon.sources.containers.open_ports import OpenPorts, Port
 from balancer.daemon.sources.found_backends import Listing
 from balancer.daemon.sources.source import Source, SourceContext
-from balancer.disk.saved_json import UnreadableJsonError, decode, replace_file
+from balancer.disk.saved_json import decode
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 from balancer.transport.api.http_client import HttpClientError
@@ -59,7 +60,10 @@ class ContainerRoutes(Source):
     """The routes of containers. If the configuration has no `containers`, all methods do nothing."""
 
     def __init__(self, folder: Path) -> None:
-        self._path = folder / KNOWN_CONTAINERS
+        # Only the owner may read the file, because labels can contain hashes of passwords.
+        self._cache = CacheFile(
+            folder / KNOWN_CONTAINERS, events.CONTAINERS_UNREADABLE, events.CONTAINERS_NOT_SAVED, mode=0o600
+        )
         self._settings: Containers | None = None
         self._known: KnownContainers | None = None
         self._made: tuple[tuple[Container, ...], Surroundings, Translation] | None = None
@@ -315,24 +319,13 @@ class ContainerRoutes(Source):
         assert self._known is not None
         kept = self._known.in_use(asyncio.get_running_loop().time())
         data = msgspec.json.encode(_Saved(VERSION, self._settings.api, kept))
-        if data == self._saved:
-            return
-        try:
-            # Only the owner may read the file, because labels can contain hashes of passwords.
-            replace_file(self._path, data, mode=0o600)
-        except OSError as error:
-            log.warning(events.CONTAINERS_NOT_SAVED, path=str(self._path), error=error.strerror or str(error))
+        if data != self._saved:
+            self._cache.save(data)
         self._saved = data
 
     def _load(self, api: str) -> tuple[Container, ...]:
-        try:
-            saved = decode(self._path.read_bytes(), _Saved, VERSION)
-        except FileNotFoundError:
-            return ()
-        except (OSError, UnreadableJsonError) as error:
-            log.warning(events.CONTAINERS_UNREADABLE, path=str(self._path), error=str(error))
-            return ()
-        return saved.containers if saved.api == api else ()
+        saved = self._cache.load(lambda data: decode(data, _Saved, VERSION))
+        return saved.containers if saved is not None and saved.api == api else ()
 
 
 def reason_of(error: Exception) -> str:

@@ -9,12 +9,10 @@ import msgspec
 from msgspec.structs import replace
 
 from balancer.config.model import Backend, KubernetesService
+from balancer.daemon.saved_state.cache_file import CacheFile
 from balancer.daemon.sources.source import SourceContext
-from balancer.disk.saved_json import UnreadableJsonError, decode, replace_file
+from balancer.disk.saved_json import decode
 from balancer.telemetry import events
-from balancer.telemetry.logs import get_logger
-
-log = get_logger()
 
 VERSION: Final = 1
 SAVE_EVERY: Final = 1.0  # seconds; the file has all Services, so it is not written for each change
@@ -27,16 +25,9 @@ class _Saved(msgspec.Struct, frozen=True):
 
 class LastBackends:
     def __init__(self, path: Path) -> None:
-        self._path = path
-        self._known: dict[KubernetesService, tuple[Backend, ...]] = {}
+        self._file = CacheFile(path, events.KUBERNETES_UNREADABLE, events.KUBERNETES_NOT_SAVED)
+        self._known = dict(self._file.load(lambda data: decode(data, _Saved, VERSION).services) or ())
         self._unsaved = asyncio.Event()
-        self._save_failed = False
-        try:
-            self._known = dict(decode(path.read_bytes(), _Saved, VERSION).services)
-        except FileNotFoundError:
-            pass
-        except (OSError, UnreadableJsonError) as error:
-            log.warning(events.KUBERNETES_UNREADABLE, path=str(path), error=str(error))
 
     def get(self, source: KubernetesService) -> tuple[Backend, ...] | None:
         known = self._known.get(_key(source))
@@ -74,13 +65,8 @@ class LastBackends:
         if not self._unsaved.is_set():
             return
         saved = _Saved(VERSION, list(self._known.items()))
-        try:
-            replace_file(self._path, msgspec.json.encode(saved) if self._known else None)
+        if self._file.save(msgspec.json.encode(saved) if self._known else None):
             self._unsaved.clear()
-        except OSError as error:
-            if not self._save_failed:
-                log.warning(events.KUBERNETES_NOT_SAVED, path=str(self._path), error=error.strerror or str(error))
-        self._save_failed = self._unsaved.is_set()
 
 
 def _key(source: KubernetesService) -> KubernetesService:
