@@ -19,9 +19,8 @@ Invariant: the supervisor never carries traffic.
 import asyncio
 import contextlib
 import signal
-from collections.abc import Coroutine
 from enum import IntEnum, auto
-from typing import Any
+from functools import partial
 
 from balancer import __version__
 from balancer.admin.changes import RefusedChangeError
@@ -53,6 +52,7 @@ from balancer.daemon.workers.shared_memory import SlotsExhaustedError
 from balancer.daemon.workers.shutdown import finish, longest, shut_down, step_down
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
+from balancer.transport.scheduling.background import Background
 from balancer.transport.scheduling.containment import (
     contained,
     keep_running,
@@ -105,7 +105,8 @@ class Supervisor:
         self._confirming: asyncio.Task[str] | None = None  # waits for the successor's member
         # A reload waits for the end of our start, or of a successor's. Without a supervisor, nobody watched the file.
         self._reload_pending = replaced is not None and config.watch
-        self._tasks: set[asyncio.Task[Any]] = set()
+        # After an error, an upgrade may have stopped halfway.
+        self._tasks = Background(partial(report_failure, "supervisor", is_vital=True))
         self._watching: asyncio.Task[None] | None = None
         self._lifeline = -1
         _, self._admin_url = opened.admin.announced[0]
@@ -141,9 +142,9 @@ class Supervisor:
         self._install_signals()
         self._keeper.watch()
         self._lifeline = self._keeper.open_lifeline()
-        self._in_background(keep_running("heartbeat", self._heartbeat.run))
+        self._tasks.start(keep_running("heartbeat", self._heartbeat.run))
         began = monotonic()
-        self._in_background(keep_running("traces", self._components.traces.run))  # also while we retire
+        self._tasks.start(keep_running("traces", self._components.traces.run))  # also while we retire
         try:
             if self._predecessor is None and self._lost_supervisor is None:
                 await self._take_sole_resources()
@@ -299,7 +300,7 @@ class Supervisor:
             self._workers.lending.http3.steer()  # the successor may have had the new connections already
             if self._reload_pending and self.phase >= Phase.SERVING:
                 self._reload_pending = False
-                self._in_background(self._reloader.reload_persistently())
+                self._tasks.start(self._reloader.reload_persistently())
             raise
         self._components.metrics.relay_to(successor)
         self._admin.stop_accepting()  # the next command must wait for the successor, because we would refuse it
@@ -364,7 +365,7 @@ class Supervisor:
             await self._admin.close()
         else:  # the request for the upgrade still waits for its answer
             self._admin.end_soon()
-            self._confirming.add_done_callback(lambda _: self._in_background(self._admin.close()))
+            self._confirming.add_done_callback(lambda _: self._tasks.start(self._admin.close()))
         self._admin_bindings.let_go()
         await self._end_member()
         if keep_folder:
@@ -381,17 +382,7 @@ class Supervisor:
         if self._components.operator.upgrading:
             self._reload_pending = True
             return
-        self._in_background(self._reloader.reload_persistently())
-
-    def _in_background(self, work: Coroutine[Any, Any, object]) -> None:
-        task = asyncio.ensure_future(work)
-        self._tasks.add(task)
-        task.add_done_callback(self._task_ended)
-
-    def _task_ended(self, task: asyncio.Task[object]) -> None:
-        self._tasks.discard(task)
-        if not task.cancelled() and (error := task.exception()):
-            report_failure("supervisor", error, is_vital=True)  # an upgrade may have stopped halfway
+        self._tasks.start(self._reloader.reload_persistently())
 
     def _announce(self) -> None:
         if self._reload_pending:
@@ -437,7 +428,7 @@ class Supervisor:
             loop.add_signal_handler(number, self._stop_requested_by_signal, number)
         loop.add_signal_handler(signal.SIGHUP, self._reload_requested_by_signal)
         loop.add_signal_handler(signal.SIGUSR1, lambda: log_rotation.reopen(self._config, self._workers.living()))
-        loop.add_signal_handler(signal.SIGUSR2, lambda: self._in_background(self._upgrade_by_signal()))
+        loop.add_signal_handler(signal.SIGUSR2, lambda: self._tasks.start(self._upgrade_by_signal()))
         held_back = {signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2}  # blocked since this process started
         signal.pthread_sigmask(signal.SIG_UNBLOCK, held_back)
 

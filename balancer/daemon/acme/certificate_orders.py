@@ -30,6 +30,7 @@ from balancer.disk.text_encoding import EncodingError
 from balancer.telemetry import events, metrics
 from balancer.telemetry.aggregate import Aggregate
 from balancer.telemetry.logs import get_logger
+from balancer.transport.scheduling.races import until_set
 
 log = get_logger()
 
@@ -91,9 +92,7 @@ class CertificateOrders:
                 if left <= 0:
                     await step(state)
                     continue
-            with suppress(TimeoutError):
-                async with asyncio.timeout(left):
-                    await self._wake.wait()
+            await until_set(self._wake, left)
 
     def _next(self, state: CertificateState) -> tuple[float, Step]:
         """Return the time and the kind of the next action for a certificate.

@@ -12,6 +12,7 @@ from balancer.daemon.acme.messages import Answer, Challenge, Failed, Question
 from balancer.daemon.outgoing_proxy import with_direct_loopback
 from balancer.daemon.processes import answering_process
 from balancer.daemon.processes.answering_process import AnsweringProcess
+from balancer.transport.scheduling.background import Background
 
 DEADLINE: Final = 1200.0
 """The maximum number of seconds until an answer. The process itself has shorter limits. So if this limit is reached, we
@@ -44,7 +45,7 @@ class CertificateProcess:
         self._running: AnsweringProcess | None = None
         self._turn = asyncio.Lock()
         self._end: asyncio.TimerHandle | None = None
-        self._reaping: set[asyncio.Task[str]] = set()
+        self._reaping = Background()
 
     async def ask(self, question: Question, publish: Publish = _nothing) -> Answer:
         """Return the answer, or Failed. Each challenge is passed to `publish`. Cancelling the call ends the process."""
@@ -86,6 +87,4 @@ class CertificateProcess:
             self._end.cancel()
         running, self._running = self._running, None
         if running is not None:
-            task = asyncio.ensure_future(running.end())
-            self._reaping.add(task)
-            task.add_done_callback(self._reaping.discard)
+            self._reaping.start(running.end())

@@ -23,6 +23,7 @@ from balancer.cache.store.space import Space
 from balancer.clock import monotonic
 from balancer.config import model
 from balancer.transport.ipc.message_channel import Channel, ChannelError, Received, pair
+from balancer.transport.scheduling.background import Background
 from balancer.transport.scheduling.containment import keep_running
 
 TICK: Final = 0.1  # seconds; how often the index looks for slow fills that must be replaced
@@ -51,7 +52,7 @@ class OpenStore:
         self._channels: dict[int, Channel[Batch]] = {}
         self._numbers = itertools.count()
         self._postponed: list[Callable[[], None]] = []
-        self._removals: set[asyncio.Task[int]] = set()
+        self._removals = Background()
         self._ending = False
         self._timer = self._loop.call_later(TICK, self._tick)
         self.configure(settings)
@@ -79,9 +80,7 @@ class OpenStore:
         return count
 
     def purge_in_background(self, matches: Callable[[bytes], bool]) -> None:
-        task = self._loop.create_task(keep_running("cache", self.purge, matches))
-        self._removals.add(task)
-        task.add_done_callback(self._removals.discard)
+        self._removals.start(keep_running("cache", self.purge, matches))
 
     def invalidate(self, urls: Sequence[bytes] | None) -> None:
         """End the entries and fills of these URLs, or of all URLs if `urls` is None. This needs no index, so it also
@@ -99,8 +98,7 @@ class OpenStore:
 
     def close(self) -> None:
         self._timer.cancel()
-        for task in self._removals:
-            task.cancel()
+        self._removals.cancel()
         for channel in self._channels.values():
             channel.close()
         self._channels.clear()

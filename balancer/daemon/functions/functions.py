@@ -27,7 +27,9 @@ from balancer.daemon.messages.worker import Prepare
 from balancer.daemon.part import Part
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
+from balancer.transport.scheduling.background import Background
 from balancer.transport.scheduling.containment import keep_running
+from balancer.transport.scheduling.races import until_set
 
 log = get_logger()
 
@@ -75,8 +77,7 @@ class SupervisedFunction:
         self._supervising = asyncio.create_task(keep_running("functions", self._supervise))
         if may_fail:
             self.start_error = "the import has not finished yet"
-            with suppress(TimeoutError):
-                await asyncio.wait_for(self._tried.wait(), COLD_START_WAIT)
+            await until_set(self._tried, COLD_START_WAIT)
         return ""
 
     def is_unchanged(self) -> bool:
@@ -170,7 +171,7 @@ class Functions(Part):
         self._proposed: list[SupervisedFunction] = []
         self._in_use: list[SupervisedFunction] = []
         self._retired: list[list[SupervisedFunction]] = []
-        self._retiring: set[asyncio.Task[None]] = set()
+        self._retiring = Background()
         if after_crash:
             for leftover in runtime.glob(f"{_PREFIX}*/socket"):
                 shutil.rmtree(leftover.parent, ignore_errors=True)
@@ -208,9 +209,7 @@ class Functions(Part):
         named = [each for each in known if in_use.files.get(each.function.key) == each.address]
         if replaced := [each for each in self._in_use if each not in named]:
             self._retired.append(replaced)
-            task = asyncio.create_task(keep_running("functions", self._retire, replaced, in_use.generation))
-            self._retiring.add(task)
-            task.add_done_callback(self._retiring.discard)
+            self._retiring.start(keep_running("functions", self._retire, replaced, in_use.generation))
         self._in_use = named
         await _end([each for each in self._proposed if each not in named])
         self._proposed = []
@@ -226,8 +225,7 @@ class Functions(Part):
         self._retired.remove(functions)
 
     async def close(self) -> None:
-        for task in self._retiring:
-            task.cancel()
+        self._retiring.cancel()
         await asyncio.gather(*map(_end, (self._proposed, self._in_use, *self._retired)))
 
 

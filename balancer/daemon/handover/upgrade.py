@@ -41,6 +41,7 @@ from balancer.daemon.workers.ticket_secret import SharedTicketSecret
 from balancer.errors import BalancerError
 from balancer.telemetry.registry import Sample
 from balancer.transport.ipc.message_channel import FDS_MAX, Channel, ChannelError, Received, pair
+from balancer.transport.scheduling.races import until_set
 
 # The successor has this many seconds to start Python and to read the configuration, even on a busy machine.
 HELLO_TIMEOUT = 60.0
@@ -116,9 +117,7 @@ class Successor:
             self._channel.close()
             if isinstance(error, asyncio.CancelledError):
                 raise
-            with suppress(TimeoutError):
-                async with asyncio.timeout(ENDS_WITHIN):
-                    await self._ended.wait()
+            await until_set(self._ended, ENDS_WITHIN)
             raise UpgradeFailedError(str(error)) from error
 
     def _accept(self, hello: Hello) -> None:

@@ -34,6 +34,7 @@ from balancer.daemon.processes import answering_process, fork_server
 from balancer.daemon.processes.answering_process import AnsweringProcess
 from balancer.daemon.processes.fork_server import Child, Program
 from balancer.daemon.processes.worker_process import wait_while_working
+from balancer.transport.scheduling.background import Background
 
 ENTRY = "balancer.daemon.load_config"
 # While the process reads one configuration, it may use this many seconds of CPU time. It may also be idle for this
@@ -67,7 +68,7 @@ class Loader:
         self._reading: AnsweringProcess | None = None
         self._end: asyncio.TimerHandle | None = None
         self._turn = asyncio.Lock()
-        self._reaping: set[asyncio.Task[str]] = set()
+        self._reaping = Background()
 
     async def load(self, sources: Sources | None = None) -> GoodConfig | BadConfig:
         """Read the configuration file again, and return the result. A busy machine can need minutes for this."""
@@ -117,9 +118,7 @@ class Loader:
             self._end.cancel()
         reading, self._reading = self._reading, None
         if reading is not None:
-            task = asyncio.ensure_future(reading.end(self._deadline))
-            self._reaping.add(task)
-            task.add_done_callback(self._reaping.discard)
+            self._reaping.start(reading.end(self._deadline))
 
     async def _ask(self, question: bytes) -> Answer | None:
         """Return the answer to a question, or None if the process ended without an answer.

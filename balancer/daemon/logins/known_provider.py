@@ -22,6 +22,7 @@ from balancer.protocols.logins.messages import REPLY_SECONDS, ProviderState
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 from balancer.transport.api.http_client import Response
+from balancer.transport.scheduling.races import until_set
 
 log = get_logger()
 
@@ -121,8 +122,8 @@ class KnownProvider:
             else:
                 backoff.reset()
                 pause = BACKOFF_MAX if self.problems() else RENEW_EVERY
-            await _wait(self._reconfigured, min(pause, RENEW_GAP))
-            await _wait(self._wanted, max(pause - RENEW_GAP, 0.0))
+            await until_set(self._reconfigured, min(pause, RENEW_GAP))
+            await until_set(self._wanted, max(pause - RENEW_GAP, 0.0))
             if not self.is_in_use:
                 await self._wanted.wait()
 
@@ -184,9 +185,3 @@ class KnownProvider:
 
 def is_outage(response: Response) -> bool:
     return response.status >= 500 or response.status == 429
-
-
-async def _wait(event: asyncio.Event, seconds: float) -> None:
-    with suppress(TimeoutError):
-        async with asyncio.timeout(seconds):
-            await event.wait()

@@ -5,10 +5,11 @@ Invariant: neither a start nor a reload waits for a provider. The work goes on a
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Callable, Coroutine, Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 from balancer.admin.problems.kinds import Problem
 from balancer.clock import monotonic
@@ -23,7 +24,8 @@ from balancer.daemon.messages.worker import Message, Prepare
 from balancer.daemon.part import Part, Stage, task
 from balancer.protocols.logins.messages import LoginReport, ProviderState, RedeemCode, WantProvider
 from balancer.transport.ipc.message_channel import ChannelError, Received
-from balancer.transport.scheduling.containment import keep_running
+from balancer.transport.scheduling.background import Background
+from balancer.transport.scheduling.containment import keep_running, report_failure
 
 KEPT_FOR = 120.0  # seconds for which a removed provider or client still serves the requests of older generations
 _UNKNOWN: Final = "the provider is not in the configuration"
@@ -43,7 +45,7 @@ class Providers(Part):
         self._removed: dict[_Name, float] = {}  # since when
         self._sent: dict[Provider, ProviderState] = {}
         self._fetching: dict[Provider, asyncio.Task[None]] = {}
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = Background(partial(report_failure, "identity providers"))
         self._owns_file = False
 
     def configure(self, generation: Prepare) -> None:
@@ -79,7 +81,7 @@ class Providers(Part):
         known = self._known[provider] = KnownProvider(provider, ProviderHttp(provider, self._standing), self._fetched)
         if provider.keys_file is None:  # the others can only have a problem with their clock
             self._saved.restore(known)
-            self._fetching[provider] = self._start(keep_running("identity providers", known.run))
+            self._fetching[provider] = self._tasks.start(keep_running("identity providers", known.run))
         return known
 
     def _client(self, logins: list[Oidc], files: Mapping[str, bytes]) -> OidcClient:
@@ -139,13 +141,12 @@ class Providers(Part):
         return [*{problem.text: problem for problem in found}.values()]
 
     async def close(self) -> None:
-        for running in self._tasks:
-            running.cancel()
+        self._tasks.cancel()
 
     # ---- messages of workers
 
     def received(self, received: Received[Message]) -> None:
-        self._start(self._handle(received))
+        self._tasks.start(self._handle(received))
 
     async def _handle(self, received: Received[Message]) -> None:
         message = received.message
@@ -170,14 +171,3 @@ class Providers(Part):
             known.fetch_soon()
         elif client is not None:
             await client.reported(report)
-
-    def _start(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        task = asyncio.create_task(work)
-        self._tasks.add(task)
-        task.add_done_callback(self._ended)
-        return task
-
-    def _ended(self, task: asyncio.Task[None]) -> None:
-        self._tasks.discard(task)
-        if not task.cancelled():
-            task.result()  # the event loop logs an error; other routes must go on

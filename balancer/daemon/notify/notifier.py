@@ -7,7 +7,6 @@ Invariant: only the supervisor in charge posts news, and one message at a time.
 """
 
 import asyncio
-import contextlib
 import socket
 from collections.abc import Awaitable, Callable, Collection, Iterator
 from typing import TYPE_CHECKING, Final
@@ -31,6 +30,7 @@ from balancer.daemon.part import Part, Stage, task
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 from balancer.transport.api.http_server import Request, Response
+from balancer.transport.scheduling.races import until_set
 
 if TYPE_CHECKING:  # a balancer without a cluster does not import this module
     from balancer.fleet.parts import ClusterParts
@@ -94,9 +94,7 @@ class Notifier(Part):
         while not self._has_successor:
             self._changed.clear()
             pause = None if self._settings is None else await self._look(self._settings)
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(pause):
-                    await self._changed.wait()
+            await until_set(self._changed, pause)
 
     async def _look(self, settings: Notify) -> float:
         """Return the seconds until the next look."""

@@ -37,6 +37,7 @@ from balancer.daemon.secret_files import use_secrets
 from balancer.daemon.workers.backend_slots import is_name
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
+from balancer.transport.scheduling.background import Background
 from balancer.transport.scheduling.containment import contained, report_failure, vital
 
 log = get_logger()
@@ -82,7 +83,7 @@ class Reloader:
         self._settling = Settling()
         # The reloads that were requested but have not begun.
         self._requested: dict[Change, asyncio.Task[ReloadResult]] = {}
-        self._tasks: set[asyncio.Task[ReloadResult]] = set()
+        self._tasks = Background()
         self._reloads_ended = self._closed = False
 
     @property
@@ -139,7 +140,7 @@ class Reloader:
         change = Change(Cause.DRY_RUN if dry_run else Cause.RELOAD, discard_live, edit)
         if sources is None:
             return await self._request(change)
-        return await asyncio.shield(self._start(change, sources))
+        return await asyncio.shield(self._tasks.start(self._reload(change, sources)))
 
     async def compare(self) -> ReloadResult:
         """Like a dry run that waits for nothing but the file."""
@@ -149,14 +150,8 @@ class Reloader:
         """One reload serves all callers that ask for the same before it begins."""
         task = self._requested.get(change)
         if task is None:
-            task = self._requested[change] = self._start(change, None)
+            task = self._requested[change] = self._tasks.start(self._reload(change, None))
         return await asyncio.shield(task)
-
-    def _start(self, change: Change, sources: Callable[[], Sources] | None) -> asyncio.Task[ReloadResult]:
-        task = asyncio.ensure_future(self._reload(change, sources))
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
-        return task
 
     async def file_on_disk(self) -> Config:
         """Return what a restart would read. If that cannot be used, return the file as it was last loaded."""
@@ -232,8 +227,7 @@ class Reloader:
     def end_reloads(self) -> None:
         """Cancel the running reloads. From now on, only backends can change."""
         self._reloads_ended = True
-        for task in self._tasks:
-            task.cancel()
+        self._tasks.cancel()
         self._gatherer.loader.close()
 
     def close(self) -> None:

@@ -10,9 +10,8 @@ import signal
 import socket
 import sys
 import warnings
-from collections.abc import Callable, Coroutine, Mapping
+from collections.abc import Callable, Mapping
 from functools import partial
-from typing import Any
 
 import msgspec
 import uvloop
@@ -82,6 +81,7 @@ from balancer.telemetry.logs import get_logger
 from balancer.telemetry.recent_events import RECENT
 from balancer.telemetry.registry import Known, Registry, Sample
 from balancer.transport.ipc.message_channel import Channel, ChannelError, Received
+from balancer.transport.scheduling.background import Background
 from balancer.transport.scheduling.containment import (
     contained,
     keep_running,
@@ -138,7 +138,7 @@ class Worker:
         self._lag_due = self._loop.time()
         self._settled = self._finishing = False
         self._ended: asyncio.Future[int] = self._loop.create_future()
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = Background(self._fail)
         self._lifeline = socket.socket(fileno=start.lifeline) if start.lifeline >= 0 else None
         sock = socket.socket(fileno=start.channel)
         self._channel: Channel[Message] = Channel(sock, Message, received=self._received, lost=self._lost)
@@ -146,27 +146,19 @@ class Worker:
     async def run(self) -> int:
         """Serve until the supervisor ends this worker. Returns the exit code."""
         self._channel.send(Hello(PROTOCOL_VERSION, self._start.worker, os.getpid()))
-        self._begin(self._run_commands())
-        self._begin(keep_running("worker reports", self._push_counters))
-        self._begin(keep_running("loop lag", partial(repeat, self._measure_lag, after=0.0)))
+        self._tasks.start(self._run_commands())
+        self._tasks.start(keep_running("worker reports", self._push_counters))
+        self._tasks.start(keep_running("loop lag", partial(repeat, self._measure_lag, after=0.0)))
         try:
             return await self._ended
         finally:
-            for task in self._tasks:
-                task.cancel()
+            self._tasks.cancel()
             if self._server is not None:
                 self._server.transports.wait_directly(False)
             self._logs.close(self._last_lines_seconds)
 
-    def _begin(self, work: Coroutine[Any, Any, None]) -> None:
-        task = asyncio.ensure_future(work)
-        self._tasks.add(task)
-        task.add_done_callback(self._task_ended)
-
-    def _task_ended(self, task: asyncio.Task[None]) -> None:
-        self._tasks.discard(task)
-        error = None if task.cancelled() else task.exception()
-        if error is not None and not self._ended.done():
+    def _fail(self, error: BaseException) -> None:
+        if not self._ended.done():
             self._ended.set_exception(error)
 
     def _end(self, code: int) -> None:
@@ -184,7 +176,7 @@ class Worker:
                 received.reply(Pong(self._lag, last_accept, in_flight))
                 self._lag = 0.0
             case PullCounters():
-                self._begin(self._answer_pull(received))
+                self._tasks.start(self._answer_pull(received))
             case EndTunnels(slots):
                 if self._server is not None:
                     self._server.end_tunnels(slots)
@@ -273,7 +265,7 @@ class Worker:
                 self._serving().http3.release(key)
                 return Done()
             case Drain("finish") as message:  # beside the commands, because waiting requests still need new backends
-                self._begin(self._finish(message, received))
+                self._tasks.start(self._finish(message, received))
             case Drain() as message:
                 await self._drain(message)
                 return Done()
@@ -327,7 +319,7 @@ class Worker:
         server.rate_limits.shared_use.send = self._report_limit_use
         server.providers.channel = self._channel
         server.reports.send = self._report_outcomes
-        self._begin(keep_running("silent backends", server.silence_watch.run))
+        self._tasks.start(keep_running("silent backends", server.silence_watch.run))
         if self._start.rows > 1:
             server.handover = self._handover = self._new_handover(server)
             self._handover.rung = server.live.look_again
@@ -580,7 +572,7 @@ class Worker:
         log.warning(events.WORKER_ORPHANED, reason=reason or "the control channel was closed")
         signal.alarm(orphan.ALARM)
         self._last_lines_seconds = ORPHAN_LAST_LINES_SECONDS
-        self._begin(self._finish_alone())
+        self._tasks.start(self._finish_alone())
 
     async def _finish_alone(self) -> None:
         if self._handover is not None:

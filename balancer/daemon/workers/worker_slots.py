@@ -5,9 +5,9 @@ Workers that already serve take part in the replacement. Workers that start to s
 """
 
 import asyncio
-from collections.abc import Callable, Coroutine, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
+from functools import partial
 from math import inf
-from typing import Any
 
 from balancer.clock import monotonic
 from balancer.daemon.cache.shared_cache import SharedCache
@@ -44,6 +44,7 @@ from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 from balancer.telemetry.metrics import FAMILIES
 from balancer.transport.ipc.message_channel import ChannelError, Received
+from balancer.transport.scheduling.background import Background
 from balancer.transport.scheduling.containment import keep_running, report_failure
 from balancer.transport.sockets import connection_balancing
 
@@ -110,7 +111,8 @@ class Workers:
         self._wanted = set(range(count))
         self._kept: set[int] = set()  # slots with a task that replaces their worker when it ends
         self._restarts: dict[int, RestartBackoff] = {}
-        self._tasks: set[asyncio.Task[None]] = set()
+        # After an error, a socket might stay without a worker.
+        self._tasks = Background(partial(report_failure, "workers", is_vital=True))
         self.tickets = SharedTicketSecret(self.living)
         self.restrictions = Restrict()
         self.cache = SharedCache(self.living)
@@ -218,7 +220,7 @@ class Workers:
         self.started.set()
         for slot in self.slots:
             self._kept.add(slot)
-            self._start_task(self._keep(slot))
+            self._tasks.start(self._keep(slot))
         # A previous daemon with more workers may have left sockets for slots that have no worker now.
         for slot in range(self._bindings.slots):
             if slot not in self._wanted:
@@ -272,7 +274,7 @@ class Workers:
             async with self.gate.together():
                 await self._let_serve(child)
         self._restarts[slot].ready(monotonic())
-        self._start_task(keep_running("worker pings", self._watch, child))
+        self._tasks.start(keep_running("worker pings", self._watch, child))
         await self.lending.lend_all()
 
     def _orders(self, slot: int, channel: int) -> Start:
@@ -432,7 +434,7 @@ class Workers:
         self._wanted = wanted
         for slot in sorted(new):
             self._kept.add(slot)
-            self._start_task(self._fill_new(slot))
+            self._tasks.start(self._fill_new(slot))
         for slot in sorted(leaving):
             await self._leave(slot)
 
@@ -448,7 +450,7 @@ class Workers:
         child.asked_to_end = True
         await self.lending.hand_over(child)
         await self._ask(child, Drain("announce"), COMMAND_TIMEOUT)
-        self._start_task(self._end_when_idle(child))
+        self._tasks.start(self._end_when_idle(child))
 
     async def _end_when_idle(self, child: WorkerProcess) -> None:
         """Let a worker end after its last connection. Its exchanges and tunnels get as much time as they need.
@@ -510,27 +512,14 @@ class Workers:
             await asyncio.wait(waiting, timeout=timeout)
         # Wait for the tasks that reap and log the ended workers. A task that is waiting to restart a worker is
         # cancelled below.
-        if self._tasks:
-            await asyncio.wait(set(self._tasks), timeout=REAP_TIMEOUT)
+        if self._tasks.running:
+            await asyncio.wait(set(self._tasks.running), timeout=REAP_TIMEOUT)
         for slot in list(self._children):
             await self._remove(slot)
-        for task in self._tasks:
-            task.cancel()
+        self._tasks.cancel()
 
     def kill(self) -> None:
         self.stopping = True
         self.expect_ends()
         for child in self._children.values():
             child.kill()
-
-    # ---- background tasks
-
-    def _start_task(self, work: Coroutine[Any, Any, None]) -> None:
-        task = asyncio.ensure_future(work)
-        self._tasks.add(task)
-        task.add_done_callback(self._task_ended)
-
-    def _task_ended(self, task: asyncio.Task[None]) -> None:
-        self._tasks.discard(task)
-        if not task.cancelled() and (error := task.exception()):
-            report_failure("workers", error, is_vital=True)  # a socket might stay without a worker

@@ -1,7 +1,15 @@
 """Waits for the first of several things."""
 
 import asyncio
+from contextlib import suppress
 from typing import Any
+
+
+async def until_set(event: asyncio.Event, within: float | None) -> None:
+    """Wait for `event`, but at most `within` seconds. None is no limit."""
+    with suppress(TimeoutError):
+        async with asyncio.timeout(within):
+            await event.wait()
 
 
 async def first_of(*candidates: asyncio.Event | asyncio.Future[Any]) -> None:

@@ -23,6 +23,7 @@ from balancer.daemon.sources.names.service import expanded
 from balancer.daemon.workers.backend_slots import Address, Resolution, is_name
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
+from balancer.transport.scheduling.background import Background
 
 log = get_logger()
 
@@ -76,7 +77,7 @@ class BackendNames:
         # For each backend with too many addresses for the shared memory: how many were left out. The log has already
         # reported these numbers.
         self._left_out: Mapping[Place, int] = {}
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = Background()
         self.settings = Dns()
         """The DNS settings of the present configuration."""
         self._servers_of: dict[str, set[Server]] = {}  # the keys of `servers`, by pool
@@ -268,8 +269,7 @@ class BackendNames:
                 task.result()
             for task in late:
                 if keep:
-                    self._tasks.add(task)
-                    task.add_done_callback(self._tasks.discard)
+                    self._tasks.keep(task)
                 else:
                     task.cancel()
         now = monotonic()

@@ -233,7 +233,7 @@ def test_a_request_to_the_certificate_process_fails_if_this_process_is_killed() 
         assert "ended with signal SIGKILL" in answer.reason
         assert isinstance(await process.ask(MakePlaceholder()), Made)
         process.close()
-        await asyncio.gather(*process._reaping)
+        await asyncio.gather(*process._reaping.running)
 
     asyncio.run(work())
 

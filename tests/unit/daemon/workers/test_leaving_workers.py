@@ -46,7 +46,7 @@ def test_a_worker_that_is_removed_during_its_start_has_not_failed(monkeypatch: p
             await asyncio.sleep(0)
             await workers.resize(())
         child.ended.set_result(-9)
-        await asyncio.gather(*workers._tasks)
+        await asyncio.gather(*workers._tasks.running)
 
     with capture_logs() as lines:
         asyncio.run(play())
