@@ -22,6 +22,30 @@ def test_imports_follow_the_contracts(project: Path) -> None:
     assert result.returncode == 0, result.stdout + result.stderr
 
 
+# Exchanges refer to their worker and its plans, and decision code names the type of the `Random` that it gets.
+ONLY_AT_RUN_TIME = ("Inside the data path", "Decision code does no I/O")
+
+
+def counting_types(project: Path) -> str:
+    """Return a pyproject.toml with which imports for types count. The linter has one switch for all contracts."""
+    text = (project / "pyproject.toml").read_text(encoding="utf-8")
+    switch = "exclude_type_checking_imports = true"
+    assert switch in text
+    tables = re.split(r"(?m)^(?=\[)", text.replace(switch, ""))
+    return "".join(table for table in tables if not any(f'name = "{name}' in table for name in ONLY_AT_RUN_TIME))
+
+
+@pytest.mark.ci
+def test_imports_for_types_follow_the_contracts_too(project: Path, tmp_path: Path) -> None:
+    """One import is added, which shows that the check sees them."""
+    shutil.copytree(project / "balancer", tmp_path / "balancer", ignore=shutil.ignore_patterns("__pycache__"))
+    (tmp_path / "pyproject.toml").write_text(counting_types(project), encoding="utf-8")
+    (tmp_path / "balancer/daemon/health/added.py").write_text("if TYPE_CHECKING:\n    import balancer.daemon.notify\n")
+    report = lint_imports(tmp_path).stdout
+    breaches = re.findall(r"(\S+) is not allowed to import (\S+):", " ".join(report.split()))
+    assert breaches == [("balancer.daemon.health", "balancer.daemon.notify")], report
+
+
 BREACHES = (  # the file, its new line, and a part of the report
     ("protocols/http1/__init__.py", "import socket", "balancer.protocols.http1 -> socket"),
     ("balancing/__init__.py", "import random", "balancer.balancing -> random"),
