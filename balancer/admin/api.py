@@ -124,7 +124,9 @@ class SupervisorView(Protocol):
 
 
 class KnownRevocations(Protocol):
-    is_loaded: bool  # False until this process has read them from the cluster
+    @property
+    def is_loaded(self) -> bool:
+        """False until this process has read them from the cluster."""
 
     def is_revoked(self, credential: NamedCredential) -> bool: ...
 

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from balancer.admin.api import AdminApi
 from balancer.admin.changes import ReloadResult
 from balancer.clock import monotonic, wall
-from balancer.config.model import Config
+from balancer.config.model import Config, Coordination
 from balancer.config.model.pool_tls import SYSTEM_AUTHORITIES
 from balancer.config.reading.files import Texts
 from balancer.daemon.acme.automatic_certificates import AutomaticCertificates
@@ -37,7 +37,6 @@ from balancer.daemon.functions.functions import Functions
 from balancer.daemon.handover.metrics_relay import MetricsRelay
 from balancer.daemon.health.health_checks import HealthChecks
 from balancer.daemon.health.standings import Standings
-from balancer.daemon.joining import join
 from balancer.daemon.loading.certificates_in_use import CertificatesInUse
 from balancer.daemon.loading.loader import Loader
 from balancer.daemon.logins.providers import Providers
@@ -83,7 +82,6 @@ from balancer.transport.scheduling.containment import (
 if TYPE_CHECKING:  # a balancer without a cluster does not import these modules
     from balancer.daemon.admin.admin_tls import AdminTls
     from balancer.fleet.parts import ClusterParts
-    from balancer.fleet.shared_config.follower import Follower
 
 
 class Components:
@@ -140,6 +138,7 @@ class Components:
             on_report=self._worker_reported,
             on_exit=self._worker_exited,
             on_login=lambda received: self._providers.received(received),
+            limit_use=lambda used: None if self.coordination is None else self.coordination.limits.used(used),
             lifeline=lifeline,
             accept=accept,
         )
@@ -185,16 +184,7 @@ class Components:
             copy_of_cluster=None if self.config.coordination is None else self._state.shared_changes,
         )
         self.parts.include(problems=self.decisions.problems)
-        self.coordination = join(
-            self.config.coordination,
-            self.member.process,
-            self._counted,
-            folder,
-            found,
-            history=self.history,
-            token=self.cluster_token,
-        )
-        further = [] if self.coordination is None else [self.coordination.discovery]
+        self.coordination = None if self.config.coordination is None else self._join(self.config.coordination)
         context = SourceContext(
             lambda names: self.reloader.update_pools(names),
             lambda: self.reloader.update_containers(),
@@ -203,9 +193,39 @@ class Components:
         )
         self.sources: AllSources = self.parts.add(
             AllSources(
-                found, folder, self._counted, self._rng, context=context, serves=self.standings.serves, further=further
+                found,
+                folder,
+                self._counted,
+                self._rng,
+                context=context,
+                serves=self.standings.serves,
+                cluster=self.coordination,
             )
         )
+
+    def _join(self, settings: Coordination) -> ClusterParts:
+        from balancer.daemon.fleet_host import DaemonHost, Later
+
+        def later() -> Later:
+            deployments = self._deployments, self.stored_deployments
+            return Later(self.tokens, self.reloader, self.operator, self.view, self._own_report, *deployments)
+
+        host = DaemonHost(
+            settings,
+            self._opened,
+            later,
+            member=self.member.process,
+            token=self.cluster_token,
+            counted=self._counted,
+            decisions=self.decisions,
+            history=self.history,
+            session_secret=self._session_secret,
+            workers=self.workers,
+            memory=self.memory,
+            health=self.health,
+            standings=self.standings,
+        )
+        return self.parts.add(host).fleet
 
     def _make_reloader(self, config_path: str, reload: Callable[[], None], on_texts: Callable[[Texts], None]) -> None:
         add, opened = self.parts.add, self._opened
@@ -279,7 +299,6 @@ class Components:
             parts=self.coordination,
             member_pid=lambda: None if self.member.process is None else self.member.process.pid,
         )
-        self._follower: Follower | None = None
         if self.coordination is not None:
             self._make_cluster(self.coordination)
         self._deployments: Deployments = Deployments(
@@ -297,11 +316,6 @@ class Components:
         self.parts.include(guards, problems=self._deployments.problems, paths=self._deployments.paths)
 
     def _make_cluster(self, cluster: ClusterParts) -> None:
-        from balancer.daemon.reloading.lost_pools import LostPools
-        from balancer.fleet.shared_config.follower import Follower
-        from balancer.fleet.shared_config.requests import SharedConfigRequests
-
-        opened, signers, include = self._opened, self.tokens.signers, self.parts.include
         stored = self.stored_deployments = ClusterDeployments(
             cluster,
             self.decisions,
@@ -310,46 +324,15 @@ class Components:
             names=self.sources.names,
             health=self.health,
             state=self._state,
-            tokens=signers,
+            tokens=self.tokens.signers,
         )
         missed = Task(Stage.SOLE, "missed deployments", lambda: stored.run(self._deployments.is_driven))
-        include(missed, readiness=stored.readiness)
-        follower = self._follower = Follower(
-            cluster.link,
-            opened.shared,
-            opened.state.path,
-            reloader=self.reloader,
-            operator=self.operator,
-            live=self.decisions,
-            deployments=stored,
-            lost_pools=LostPools(self.health, self.standings),
-            tokens=signers,
-            cluster_token=self.cluster_token,
-            counted=self._counted,
-            is_fresh_start=not opened.runtime.inherited,
-        )
-        shared = SharedConfigRequests(cluster, follower, signers)
-        following = Task(Stage.SERVING, "shared configurations", shared.run)
-        include(following, problems=follower.problems, readiness=follower.why_not_ready, paths=shared.paths)
-        paths = cluster.rotation.paths | cluster.revocations.paths
-        include(Task(Stage.SOLE, "cluster", cluster.run), problems=cluster.rotation.problems, paths=paths)
-        cluster.connect(self.reloader.reapply, self._session_secret)
-        cluster.changes.connect(self.decisions, self.reloader.update_pools, signers)
-        cluster.rotation.connect(signers)
-        if (member := self.member.process) is not None:
-            cluster.revocations.listeners.append(lambda: member.set_revocations(cluster.revocations.by_name()))
-        cluster.revocations.connect(self._state.revocations)
-        cluster.limits.connect(self.memory, self.workers)
-        cluster.purges.connect(self.workers.cache)
-        cluster.problems.connect(lambda: self.view.config)
-        cluster.releases.served = lambda: self._certificates.served
-        cluster.reports.connect(lambda: self._own_report.current())
-        cluster.orders.connect(lambda *order: self._deployments.obey(*order), signers)
+        self.parts.include(missed, readiness=stored.readiness)
 
     def _make_admin(self) -> None:
         add, view, workers, cluster = self.parts.add, self.view, self.workers, self.coordination
         self._notifier = add(Notifier(view.survey, view.problem_view.onsets, cluster))
-        self._own_report: OwnReport = OwnReport(view, cluster, self._follower)
+        self._own_report: OwnReport = OwnReport(view, cluster, lambda: self._certificates.served)
         add(TrafficView(view, workers.pull_counters))
         add(RequestView(workers.pull_counters, view.kept))
         for paths in (
@@ -436,12 +419,12 @@ class Components:
         self.sources.update_pools(part, backends)
 
     def _wanted(self) -> dict[str, bytes]:
-        return {} if self._follower is None else self._follower.wanted()
+        return {} if self.coordination is None else self.coordination.follower.wanted()
 
     def _reload_ended(self, result: ReloadResult) -> None:
         self.view.reload_ended(result)
-        if self._follower is not None:
-            self._follower.reloaded()
+        if self.coordination is not None:
+            self.coordination.follower.reloaded()
 
     def _generation(self) -> Prepare:
         return self.reloader.generation

@@ -8,9 +8,12 @@ import errno
 import io
 import os
 from collections.abc import Collection
+from pathlib import Path
 from typing import BinaryIO
 
 from balancer.config.model.config import SCHEME, is_secret
+from balancer.credentials.cluster_token import ClusterToken, read_token
+from balancer.daemon.privileges.privileges import as_starter_at
 from balancer.daemon.privileges.root_paths import open_file, rights_to_read
 from balancer.fleet.shared_config.secret_text import secrets_in
 
@@ -46,3 +49,18 @@ def read_named(path: str) -> bytes:
     """Raises OSError."""
     with open_named(path) as file:
         return file.read()
+
+
+def read_credential(path: str | Path) -> bytes:
+    """Read a password or key for an etcd. A file of root is read with root's rights. Raises OSError."""
+    try:
+        return Path(path).read_bytes()
+    except PermissionError:
+        with as_starter_at(str(path)):
+            return Path(path).read_bytes()
+
+
+def read_cluster_token(path: str) -> ClusterToken:
+    """Raises TokenError."""
+    with as_starter_at(path):
+        return read_token(path)

@@ -27,9 +27,9 @@ def version_of(data: bytes) -> int:
     return decode_json(data, _Version).version
 
 
-def decode[T](data: bytes, kind: type[T], version: int) -> T:
+def decode[T](data: bytes, kind: type[T], version: int | None) -> T:
     """Return the object in `data`. Raises UnreadableJsonError if the data is damaged or has another version."""
-    if (found := version_of(data)) != version:
+    if version is not None and (found := version_of(data)) != version:
         raise UnreadableJsonError(f"it has version {found}, and this program reads version {version}")
     return decode_json(data, kind)
 

@@ -2,9 +2,7 @@
 
 An old value of a key stays readable, and counts against the store's quota, until the history is compacted. The history
 is kept for clients that lag behind: after a lost connection, a watch can continue only if the missed revisions still
-exist. A key records the revision of the last compaction (`compacted`), and the revision for the next one (`mark`):
-
-    /balancer/compaction  {"version": 1, "mark": 1204, "compacted": 870}
+exist. A key records the `Progress`.
 
 A balancer that takes over the duty cannot know how old the mark is. So it waits for a whole interval before it compacts
 up to the mark. If the duty often moves to another balancer, the history grows until it reaches another limit in
@@ -16,22 +14,20 @@ An etcd has its own setting for this (`--auto-compaction-retention`), which the 
 import asyncio
 from typing import NamedTuple
 
-import msgspec
-
 from balancer.client.coordination import Coordination
 from balancer.client.errors import LockLostError, RefusedError
 from balancer.client.kv import delete, get, put
 from balancer.cluster.store.errors import Code
 from balancer.cluster.store.requests import Compare
 from balancer.cluster.store.state_machine import QUOTA
+from balancer.disk.saved_json import UnreadableJsonError
+from balancer.fleet.keys import COMPACTION
+from balancer.fleet.values import Progress
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 from balancer.transport.scheduling.ticks import sleep_about
 
 log = get_logger()
-
-KEY = "/balancer/compaction"
-VERSION = 1
 
 
 class Bounds(NamedTuple):
@@ -62,14 +58,6 @@ KEPT_SHARE = 10
 
 Watches that lag a little still need that part.
 """
-
-
-class Progress(msgspec.Struct, frozen=True, kw_only=True):
-    """`mark` is the revision for the next compaction. `compacted` is the revision of the last compaction."""
-
-    mark: int = 0
-    compacted: int = 0
-    version: int = VERSION
 
 
 class Compaction:
@@ -129,16 +117,11 @@ class Compaction:
 
     async def _recorded(self) -> Progress:
         """Read the progress that the last balancer with the duty has written to the cluster."""
-        answer = await self._client.range(get(KEY))
-        if not answer.kvs:
-            return Progress()
+        answer = await self._client.range(get(COMPACTION.at()))
         try:
-            left = msgspec.json.decode(answer.kvs[0].value, type=Progress)
-            reason = "" if left.version == VERSION else f"version {left.version}; this balancer knows version {VERSION}"
-        except (msgspec.MsgspecError, RecursionError) as error:
-            left, reason = Progress(), str(error)
-        if reason:
-            log.warning(events.KEY_IGNORED, part="duty compaction", key=KEY, reason=reason)
+            left = COMPACTION.decode(answer.kvs[0]) if answer.kvs else Progress()
+        except UnreadableJsonError as error:
+            log.warning(events.KEY_IGNORED, part="duty compaction", key=COMPACTION.at(), reason=str(error))
             return Progress()
         # Another program may have written a revision that does not exist yet. So limit the value to `newest`.
         # Otherwise, no compaction would happen until the store reaches that revision.
@@ -154,7 +137,7 @@ class Compaction:
         before = self._progress
         after = Progress(mark=max(mark, before.mark), compacted=max(to, before.compacted))
         if not await self._record(guard, after, size):
-            raise LockLostError(f"{KEY} is written by another balancer now")
+            raise LockLostError(f"{COMPACTION.at()} is written by another balancer now")
         self._progress = after
         if after.compacted > before.compacted:
             await self._compact(after.compacted)
@@ -171,7 +154,7 @@ class Compaction:
     async def _record(self, guard: Compare, progress: Progress, size: int) -> bool:
         """Write `progress` for the next balancer with the duty. Returns whether this balancer still has the duty."""
         try:
-            answer = await self._client.txn([guard], then=[put(KEY, msgspec.json.encode(progress))])
+            answer = await self._client.txn([guard], then=[put(COMPACTION.at(), COMPACTION.encode(progress))])
             self._own_revisions = 1
         except RefusedError as error:
             if error.code is not Code.RESOURCE_EXHAUSTED:
@@ -179,6 +162,6 @@ class Compaction:
             # The store is full and cannot record the progress, but the compaction is urgent. So only check the duty.
             # Tombstones take a store above its quota. Only a compaction at a later revision frees them, and only
             # another deletion can make that revision.
-            answer = await self._client.txn([guard], then=[delete(KEY)] if size > QUOTA else [])
+            answer = await self._client.txn([guard], then=[delete(COMPACTION.at())] if size > QUOTA else [])
             self._own_revisions = 0
         return answer.succeeded

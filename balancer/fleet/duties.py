@@ -16,16 +16,13 @@ from balancer.client.errors import LockLostError, NotAcquiredError, NotReachedEr
 from balancer.cluster.store.errors import CoordinationError
 from balancer.cluster.store.refusals import NO_SPACE
 from balancer.cluster.store.requests import Compare
+from balancer.fleet.keys import DUTIES
 from balancer.fleet.link import ClusterLink, Reached
 from balancer.telemetry import events, metrics
 from balancer.telemetry.aggregate import Aggregate
 from balancer.telemetry.logs import get_logger
 
 log = get_logger()
-
-PREFIX = "/balancer/duties/"
-TTL = 2.0
-"""The TTL of the lease for a duty, in seconds. After this time, another balancer can take over from a dead one."""
 
 REST = 1.0
 """After a duty has ended, the balancer waits this many seconds before it joins the next election.
@@ -63,7 +60,7 @@ class Duties:
 
     async def _campaign(self, duty: str, work: Work, reached: Reached) -> None:
         """Take part in the election for a duty. After winning it, do the work."""
-        election = self._link.client.election(PREFIX + duty, interrupt=False)  # `_serve` cancels the work
+        election = self._link.client.election(DUTIES.at(duty), interrupt=False)  # `_serve` cancels the work
         failure: CoordinationError | None = None
         try:
             async with AsyncExitStack() as held:
@@ -82,7 +79,7 @@ class Duties:
 
     async def _win(self, election: Election, held: AsyncExitStack, reached: Reached) -> Leadership:
         """Campaign whenever nobody leads. A place in the queue would cost the cluster two requests per second."""
-        campaign = partial(election.campaign, self._link.name, ttl=TTL, rejoin=False)
+        campaign = partial(election.campaign, self._link.name, ttl=DUTIES.lease, rejoin=False)
         while True:
             leader = await election.leader()
             reached()

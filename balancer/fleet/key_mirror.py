@@ -1,127 +1,131 @@
-"""The values of all keys below a prefix, as one balancer knows them.
+"""The values of all keys of one row of the table, as one balancer knows them.
 
 Clients of the cluster can write any value. An invalid value is ignored, and logged once. The key can be logged again
 after it was deleted or had a valid value.
 """
 
-import sys
+import asyncio
 from collections.abc import Callable, Collection
+from typing import Any, Final
 
-from balancer.cluster.store.responses import Event, EventType, RangeResponse
+from balancer.cluster.store.errors import Code, CoordinationError
+from balancer.cluster.store.responses import Event, EventType, KeyValue, RangeResponse
 from balancer.errors import BalancerError
-from balancer.fleet.link import ReadAgainError
+from balancer.fleet.keys import Key
+from balancer.fleet.link import ClusterLink, Reached, ReadAgainError
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 
 log = get_logger()
 
+_DENIED_FOR: Final = 60.0  # seconds until the next try; an etcd logs each denial
 
-class KeyMirror[Name, Value]:
-    """The keys below `prefix`. `values` maps each name to its valid value.
+type Changed = Callable[[Collection[str]], object]
 
-    `ClusterLink.follow` calls `read` and `apply` with every change of these keys.
 
-    - `name_of` gets a key without `prefix`, and returns its name.
-    - `value_of` gets a name and the value of its key. It returns the parsed value, or None if the value has the same
-      effect as a missing key. It raises a BalancerError if the name or the value is invalid.
-    - `changed` gets the names whose values have changed, after each call of `read` and `apply`.
-    - `most` is the maximum number of values.
-    - `part` is the name under which the log reports on these keys.
+class KeyMirror[T]:
+    """`values` maps each name to its valid value. `part` is the name under which the log reports on these keys.
+
+    - `value_of` returns None if the value has the same effect as a missing key, and raises a BalancerError if it is
+      invalid. Usually it is `key.decode`.
+    - `changed` gets the names whose values have changed, after each reading and each event.
     """
 
     def __init__(
         self,
-        prefix: str,
+        link: ClusterLink,
+        key: Key[Any],
         part: str,
-        name_of: Callable[[str], Name],
-        value_of: Callable[[Name, bytes], Value | None],
-        *,
-        changed: Callable[[Collection[Name]], None] = lambda _names: None,
-        most: int = sys.maxsize,
+        value_of: Callable[[KeyValue], T | None],
+        changed: Changed = lambda _names: None,
     ) -> None:
-        self.values: dict[Name, Value] = {}
-        self._prefix = prefix
+        self.values: dict[str, T] = {}
+        self.is_read = False
+        self.key = key
+        self._link = link
         self._part = part
-        self._name_of = name_of
         self._value_of = value_of
         self._changed = changed
-        self._most = most
-        self._left_out = False  # whether keys were left out because there are more than `most`
+        self._left_out = False  # whether keys were left out because there are more than `key.most`
         self._reported: set[str] = set()
         # For each name, the revision of this balancer's latest write. An entry stays until the watch reaches its
         # revision.
-        self._written: dict[Name, int] = {}
+        self._written: dict[str, int] = {}
         self._revision = 0  # the watch has reported all changes up to this revision
         self._cluster_id = 0
 
-    def has_room_for(self, name: Name) -> bool:
-        return name in self.values or len(self.values) < self._most
+    async def run(self) -> None:
+        await self._link.keep(self._part, self.follow)
+
+    async def follow(self, reached: Reached) -> None:
+        try:
+            await self._link.follow(self.key.prefix, read=self.read, apply=self.apply, reached=reached)
+        except CoordinationError as error:
+            if error.code is not Code.PERMISSION_DENIED or not self.key.is_optional:
+                raise
+            self.read(RangeResponse())
+            reached()  # the commands that need these keys show the refusal
+            await asyncio.sleep(_DENIED_FOR)
+
+    def has_room_for(self, name: str) -> bool:
+        return name in self.values or len(self.values) < self.key.most
 
     def read(self, answer: RangeResponse) -> None:
         """Replace all values by the values in `answer`, which has all keys below the prefix. O(keys)."""
-        if self._cluster_id not in (0, answer.header.cluster_id):
-            self._written.clear()  # this is another cluster, whose revisions cannot be compared with the earlier ones
+        if self._cluster_id not in (0, answer.header.cluster_id) or answer.header.revision < self._revision:
+            self._written.clear()  # another or a restored cluster has revisions that cannot be compared with ours
         self._cluster_id = answer.header.cluster_id
         self._advance(answer.header.revision)
         before = self.values.copy()
         for name in before.keys() - self._written.keys():
             del self.values[name]
-        self._left_out = False
+        self._left_out, self.is_read = False, True
         for kv in answer.kvs:
-            self.put(kv.key, kv.value)
+            if (name := self.key.name_of(kv)) not in self._written:
+                self.put(name, kv)
         self._changed([name for name in before | self.values if before.get(name) != self.values.get(name)])
 
     def apply(self, event: Event) -> None:
         """Process the change of one key. Raises ReadAgainError if keys were left out earlier and would fit now."""
         self._advance(event.kv.mod_revision)
-        self._changed(self.put(event.kv.key, None if event.type is EventType.DELETE else event.kv.value))
-        if self._left_out and len(self.values) < self._most:
+        name, stored = self.key.name_of(event.kv), None if event.type is EventType.DELETE else event.kv
+        self._changed(() if name in self._written else self.put(name, stored))
+        if self._left_out and len(self.values) < self.key.most:
             raise ReadAgainError
 
-    def wrote(self, name: Name, value: Value | None, revision: int) -> None:
-        """Record that `name` has `value` at `revision`. Call this after the balancer has written or read that value.
-
-        If `value` is None, the key does not exist. `apply` may report the change before or after this call.
-        """
+    def wrote(self, name: str, stored: KeyValue | None, revision: int) -> None:
+        """Record what this balancer has written or read at `revision`. `apply` may report it earlier or later."""
         if revision > self._revision and revision >= self._written.get(name, 0):
             self._written[name] = revision
-            self._changed(self._set(name, value))
+            self._changed(self.put(name, stored))
 
-    def put(self, key: bytes, value: bytes | None) -> Collection[Name]:
-        """Use `value` for `key`, or delete the key if `value` is None. Returns the names whose values have changed."""
-        text = key.decode("utf-8", "replace")
-        name = self._name_of(text.removeprefix(self._prefix))
-        if value is None:
-            self._reported.discard(text)
-        if name in self._written:
-            return ()
-        return self._set(name, None if value is None else self._decoded(text, name, value))
-
-    def _decoded(self, key: str, name: Name, value: bytes) -> Value | None:
-        if not self.has_room_for(name):
-            self._left_out = True
-            self._report(self._prefix, f"{self._most:,} keys are the limit here; the others are ignored")
-            return None
-        try:
-            found = self._value_of(name, value)
-        except BalancerError as error:
-            self._report(key, str(error))
-            return None
-        self._reported.discard(key)
-        return found
-
-    def _set(self, name: Name, value: Value | None) -> Collection[Name]:
+    def put(self, name: str, stored: KeyValue | None) -> Collection[str]:
+        """None stands for a missing key. Returns the names whose values have changed."""
+        value = self._decoded(name, stored)
         before = self.values.pop(name, None)
         if value is not None:
             self.values[name] = value
         return () if before == value else (name,)
+
+    def _decoded(self, name: str, stored: KeyValue | None) -> T | None:
+        if stored is not None and not self.has_room_for(name):
+            self._left_out = True
+            self._report("", f"{self.key.most:,} keys are the limit here; the others are ignored")
+            return None
+        try:
+            value = None if stored is None else self._value_of(stored)
+        except BalancerError as error:
+            self._report(name, str(error))
+            return None
+        self._reported.discard(name)
+        return value
 
     def _advance(self, revision: int) -> None:
         self._revision = revision
         if self._written:
             self._written = {name: own for name, own in self._written.items() if own > revision}
 
-    def _report(self, key: str, reason: str) -> None:
-        if key not in self._reported and len(self._reported) < self._most:
-            self._reported.add(key)
-            log.warning(events.KEY_IGNORED, part=self._part, key=key, reason=reason)
+    def _report(self, name: str, reason: str) -> None:
+        if name not in self._reported and len(self._reported) < self.key.most:
+            self._reported.add(name)
+            log.warning(events.KEY_IGNORED, part=self._part, key=self.key.at(name), reason=reason)

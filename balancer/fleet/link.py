@@ -24,7 +24,6 @@ from balancer.cluster.store.errors import CoordinationError
 from balancer.cluster.store.responses import Event, RangeResponse
 from balancer.config.model import Coordination as Settings
 from balancer.config.model import Etcd
-from balancer.daemon.privileges.privileges import as_starter_at
 from balancer.fleet.member.connections import MemberConnections
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
@@ -79,6 +78,8 @@ MEMBER = "the cluster member of this balancer"
 type Read = Callable[[RangeResponse], None]
 type Apply = Callable[[Event], None]
 type Reached = Callable[[], None]
+type ReadFile = Callable[[str | Path], bytes]
+"""Each use of a password or certificate reads its file again, so a renewed one needs no reload."""
 
 
 class ReadAgainError(Exception):
@@ -94,7 +95,7 @@ class ClusterLink:
     `failures` has the last error of each part of the balancer that cannot reach the cluster.
     """
 
-    def __init__(self, settings: Settings, member: MemberConnections | None) -> None:
+    def __init__(self, settings: Settings, member: MemberConnections | None, read: ReadFile) -> None:
         self.member_settings = settings.embedded
         self.embedded = settings.embedded is not None
         self.engine = None if settings.embedded is None else settings.embedded.engine
@@ -110,7 +111,11 @@ class ClusterLink:
             assert etcd is not None, "validation: one of the two"
             self.name = etcd.name or socket.gethostname()
             self.client = Coordination(
-                etcd.endpoints, user=etcd.user or "", password=password_of(etcd), tls=tls_of(etcd), environ={}
+                etcd.endpoints,
+                user=etcd.user or "",
+                password=password_of(etcd, read),
+                tls=tls_of(etcd, read),
+                environ={},
             )
         self._starts_until = asyncio.get_running_loop().time() + START_WITHIN
         self._idle = IDLE_EMBEDDED if self.embedded else IDLE
@@ -249,25 +254,16 @@ class ClusterLink:
         await self.client.close(max(0.0, until - now()))
 
 
-def tls_of(settings: Etcd) -> Tls | None:
+def tls_of(settings: Etcd, read: ReadFile) -> Tls | None:
     tls = settings.tls
     if tls is None:
         return None
-    return Tls(ca=tls.ca, cert=tls.cert, key=tls.key, server_name=tls.server_name, read=_read)
+    return Tls(ca=tls.ca, cert=tls.cert, key=tls.key, server_name=tls.server_name, read=read)
 
 
-def password_of(settings: Etcd) -> Callable[[], str]:
+def password_of(settings: Etcd, read: ReadFile) -> Callable[[], str]:
     """Return a function that reads the password for each login. That function raises NotReachedError if it fails."""
-    return partial(read_password, settings.password_file or "", read=_read)
-
-
-def _read(path: str | Path) -> bytes:
-    """Each use reads the file again, so a renewed one needs no reload. A file of root is read with root's rights."""
-    try:
-        return Path(path).read_bytes()
-    except PermissionError:
-        with as_starter_at(str(path)):
-            return Path(path).read_bytes()
+    return partial(read_password, settings.password_file or "", read=read)
 
 
 async def warn_of_faults(link: ClusterLink) -> None:

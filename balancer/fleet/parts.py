@@ -1,21 +1,20 @@
 """All cluster functions of a balancer in one object, which the supervisor starts, configures and ends."""
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from functools import partial
-from pathlib import Path
 
-from balancer.admin.changes import ReloadResult
+from balancer.admin.authors import Author
+from balancer.admin.deployments import Relayed
 from balancer.config.model import Config
-from balancer.daemon.sources.found_backends import FoundBackends
-from balancer.daemon.sources.registered.discovery import Discovery
 from balancer.fleet.compaction import Compaction
 from balancer.fleet.duties import Duties
+from balancer.fleet.host import Decisions, Host, StateFile
+from balancer.fleet.key_space import KeySpace
 from balancer.fleet.link import ClusterLink, warn_of_faults
-from balancer.fleet.order_relay import OrderRelay
+from balancer.fleet.order_relay import SHARED_CONFIG, OrderRelay
 from balancer.fleet.presence.cluster_problems import ClusterProblems
 from balancer.fleet.presence.differing_pools import Releases
 from balancer.fleet.presence.membership import Membership
-from balancer.fleet.presence.nodes import Nodes
 from balancer.fleet.presence.reports import Reports
 from balancer.fleet.presence.roster import Roster
 from balancer.fleet.presence.survey import Survey
@@ -30,6 +29,8 @@ from balancer.fleet.shared.history_keys import ClusterHistory
 from balancer.fleet.shared.revocations import RevokedCredentials
 from balancer.fleet.shared.shared_limits import SharedLimits
 from balancer.fleet.shared.shared_session_secret import SharedSessionSecret
+from balancer.fleet.shared_config.follower import Follower, Start
+from balancer.fleet.shared_config.requests import SharedConfigRequests
 from balancer.fleet.token_rotation import TokenRotation
 from balancer.fleet.token_watch import TokenWatch
 from balancer.telemetry.aggregate import Aggregate
@@ -46,47 +47,60 @@ class ClusterParts:
     def __init__(
         self,
         link: ClusterLink,
-        counted: Aggregate,
-        folder: Path,
-        found: FoundBackends,
+        host: Host,
         *,
+        token: TokenWatch,
+        counted: Aggregate,
+        decisions: Decisions,
         history: History,
-        token: TokenWatch | None = None,
+        session_secret: SessionSecret,
+        revocations: StateFile,
+        tell_revocations: Callable[[dict[str, frozenset[str]]], None],
+        limit_memory: tuple[memoryview, int],
+        start: Start,
     ) -> None:
+        self._host = host
         self.link = link
-        self.token = token or TokenWatch()
-        self.nodes = Nodes(link)
-        self.reports = Reports(link, self.nodes)
+        self.token = token
+        keys = self.keys = KeySpace(link, token, host.signers)
+        self.nodes = keys.nodes
+        self.reports = Reports(keys, host.report)
         self.membership = Membership(link, self.nodes)
-        self.releases = Releases(link, self.nodes, self.reports)
+        self.releases = Releases(keys, self.reports)
         self.roster = Roster(link, self.nodes, self.reports, self.membership, self.releases)
-        self.problems = ClusterProblems(link, self.nodes, self.reports, self.roster, self.releases)
-        self.revocations = RevokedCredentials(link, self.nodes, self.roster)
-        self.told = ToldIncidents(link, self.nodes)
+        self.problems = ClusterProblems(self.nodes, self.reports, self.roster, self.releases, host.config)
+        self.revocations = RevokedCredentials(keys, self.roster, revocations, tell_revocations)
+        self.told = ToldIncidents(keys)
         self.survey = Survey(link, self.nodes, self.membership)
         self.duties = Duties(link, counted)
-        self.changes = ClusterDecisions(link, self.membership.balancers)
-        self.history = ClusterHistory(link, history)
-        self.discovery = Discovery(link, found, folder)
-        self.drained_work = DrainedWork(link, self.nodes, self.changes)
-        self.limits = SharedLimits(link, self.nodes)
-        self.purges = ClusterPurges(link, self.nodes)
-        self.orders = OrderRelay(link, self.nodes)
-        self.deployments = DeploymentKeys(link)
-        self.session_secret = SharedSessionSecret(link, self.token)
-        self.rotation = TokenRotation(link, self.reports, self.token, self.roster)
-        self.rotation.renewals.append(self.session_secret.seal_again)
-        self.token.listeners.append(self.changes.verify_again)
+        self.changes = ClusterDecisions(keys, decisions, self.membership.balancers, host.apply_again)
+        self.history = ClusterHistory(keys, history)
+        self.drained_work = DrainedWork(keys, self.changes, host.work_at)
+        self.limits = SharedLimits(keys, *limit_memory)
+        self.purges = ClusterPurges(keys, host)
+        self.orders = OrderRelay(keys, self._obey)
+        self.deployments = DeploymentKeys(keys)
+        self.session_secret = SharedSessionSecret(keys, session_secret, host.apply_again)
+        self.rotation = TokenRotation(keys, self.reports, self.roster)
+        self.follower = Follower(keys, host, decisions, start, counted)
+        self.shared = SharedConfigRequests(
+            keys,
+            self.follower,
+            self.orders,
+            reports=self.reports,
+            roster=self.roster,
+            survey=self.survey,
+            rotation=self.rotation,
+        )
+        self.paths = self.rotation.paths | self.revocations.paths | self.shared.paths
         if link.compacts:
             compaction = Compaction(link.client)
             self.duties.add("compaction", compaction.work, in_full_store=compaction.make_room)
 
-    def connect(self, reapply: Callable[[], Awaitable[ReloadResult]], secret: SessionSecret) -> None:
-        """Set the function that applies the configuration again.
-
-        Also set this balancer's secret for sticky sessions.
-        """
-        self.session_secret.connect(secret, reapply)
+    async def _obey(self, pool: str, order: str, author: Author) -> Relayed:
+        if pool == SHARED_CONFIG:
+            return await self.shared.participant.obey(order)
+        return await self._host.obey(pool, order, author)
 
     def configure(self, config: Config) -> None:
         self.session_secret.configure(config)
@@ -102,12 +116,11 @@ class ClusterParts:
             "cluster duties": self.duties.run,
             "cluster changes": self.changes.run,
             "cluster history": self.history.run,
-            "cluster registrations": self.discovery.watch,
             "cluster drains": self.drained_work.run,
             "cluster rate limits": self.limits.run,
             "cluster purges": self.purges.run,
             "cluster deployments": self.orders.run,
-            "stored deployments": self.deployments.run,
+            "stored deployments": self.deployments.mirror.run,
             "cluster sessions": self.session_secret.run,
         }
         if self.token.path is not None:

@@ -1,15 +1,11 @@
 """Moves the stored values to a new cluster token, and from the admin token to the first cluster token.
 
 Each balancer reports the fingerprints of its tokens. All of them sign and encrypt with the first token that every
-running balancer has, and write each value again that has another one. So the machines may get a new file in any order.
-
-Invariant: a value is written again only if it is valid, and only if nobody has changed it since it was read.
+running balancer has, and `renewal` changes all other values. So the machines may get a new file in any order.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping, Sequence
-from contextlib import suppress
-from functools import partial
+from collections.abc import Mapping, Sequence
 from math import inf
 from typing import Final
 
@@ -17,23 +13,16 @@ from balancer.admin.api import Paths, json_response, reading
 from balancer.admin.problems.kinds import TOKEN_DIFFERS, TOKEN_ROTATION, Problem
 from balancer.admin.token_rotation import PATH, RotationState
 from balancer.admin.tokens import Tokens
-from balancer.client.kv import modified_at, put
-from balancer.fleet.decisions.shared_values import OTHERS
-from balancer.fleet.link import ClusterLink, Reached
+from balancer.fleet.key_space import KeySpace
+from balancer.fleet.link import Reached
 from balancer.fleet.presence.reports import NOT_REPORTED, Reports
 from balancer.fleet.presence.roster import Roster
-from balancer.fleet.shared import deployment_keys
-from balancer.fleet.shared.cluster_decisions import signed_again
-from balancer.fleet.signed_keys import sign_again
-from balancer.fleet.token_watch import TokenWatch
+from balancer.fleet.renewal import Renewal
 from balancer.transport.api.http_server import Request, Response
 from balancer.transport.scheduling.ticks import sleep_about
 
 LOOK_EVERY: Final = 0.5  # seconds between two comparisons of the reports, while there are several keys
 READ_EVERY: Final = 30.0  # seconds between two readings of values that needed no change
-
-type Renewal = Callable[[], Awaitable[int]]
-"""Writes the values of one kind again that have another token. Returns the number of such values that it found."""
 
 
 def common_token(fingerprints: Mapping[str, Sequence[str]]) -> str | None:
@@ -43,22 +32,18 @@ def common_token(fingerprints: Mapping[str, Sequence[str]]) -> str | None:
 
 
 class TokenRotation:
-    """Call `connect` first."""
-
-    def __init__(self, link: ClusterLink, reports: Reports, token: TokenWatch, roster: Roster) -> None:
+    def __init__(self, keys: KeySpace, reports: Reports, roster: Roster) -> None:
         self.paths: Paths = {PATH: reading(self._state)}
-        self.renewals: list[Renewal] = [partial(self.sign_values, deployment_keys.PREFIX), self._sign_backends]
-        self._link = link
+        self._renewal = Renewal(keys)
+        self._link = keys.link
+        self._signers = keys.signers
         self._reports = reports
-        self._token = token
+        self._token = keys.token
         self._roster = roster
         self._changed = asyncio.Event()
         self._settled: Tokens | None = None  # with these keys, the last reading found nothing to write
         self._has_several_keys = False
-        token.listeners.append(self._changed.set)
-
-    def connect(self, signers: Callable[[], Awaitable[Tokens]]) -> None:
-        self._signers = signers
+        keys.token.listeners.append(self._changed.set)
 
     async def run(self) -> None:
         await self._link.keep("cluster token", self._follow)
@@ -78,8 +63,8 @@ class TokenRotation:
             if not self._has_several_keys or self.agree():  # even with one key, a stored text may be plain
                 signers = await self._signers()
                 if signers != self._settled or now() > read_at + READ_EVERY:
-                    found = [await renew() for renew in self.renewals]
-                    self._settled, read_at = None if any(found) else signers, now()
+                    found = await self._renewal.renew()
+                    self._settled, read_at = None if found else signers, now()
                     reached()
             await sleep_about(LOOK_EVERY)
 
@@ -95,21 +80,6 @@ class TokenRotation:
             return False
         self._token.prefer(common)
         return reports[self._link.name].tokens == self._token.fingerprints
-
-    async def sign_values(self, prefix: str) -> int:
-        """A `Renewal` for the values of `signed_keys`."""
-        client, signers = self._link.client, await self._signers()
-        return sum([await sign_again(client, stored, signers) for stored in (await client.get_prefix(prefix)).kvs])
-
-    async def _sign_backends(self) -> int:
-        client, signers = self._link.client, await self._signers()
-        found = 0
-        for stored in (await client.get_prefix(f"{OTHERS}backend/")).kvs:
-            with suppress(UnicodeDecodeError):
-                if value := signed_again(stored.key.decode(), stored.value, signers):
-                    await client.txn([modified_at(stored.key, stored.mod_revision)], then=[put(stored.key, value)])
-                    found += 1
-        return found
 
     def problems(self) -> list[Problem]:
         own = self._token.fingerprints

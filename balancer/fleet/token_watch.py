@@ -10,7 +10,6 @@ from typing import Final
 from balancer.admin.problems.kinds import FILE_NEEDS_CARE, Problem
 from balancer.admin.tokens import Tokens
 from balancer.credentials.cluster_token import ClusterToken, Purpose, TokenError, read_token
-from balancer.daemon.privileges.privileges import as_starter_at
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 from balancer.transport.scheduling.ticks import sleep_about
@@ -28,8 +27,9 @@ class TokenWatch:
     - `listeners` are called after each change.
     """
 
-    def __init__(self, path: str | None = None) -> None:
+    def __init__(self, path: str | None = None, read: Callable[[str], ClusterToken] = read_token) -> None:
         self.path = path
+        self._read_token = read
         self.current: ClusterToken | None = None
         self.in_file: ClusterToken | None = None
         self.fingerprints: tuple[str, ...] = ()
@@ -39,7 +39,7 @@ class TokenWatch:
         self.listeners: list[Callable[[], None]] = []
         self._preferred: str | None = ""  # None while a balancer has no token
         self._signing_keys: tuple[str, ...] = ()
-        self._last = None if path is None else _read(path)
+        self._last = None if path is None else self._read(path)
         self._use(self._last)
 
     def prefer(self, fingerprint: str | None) -> None:
@@ -64,7 +64,7 @@ class TokenWatch:
     async def run(self) -> None:
         while self.path is not None:
             await sleep_about(EVERY)
-            found = await asyncio.to_thread(_read, self.path)
+            found = await asyncio.to_thread(self._read, self.path)
             if found == self._last:  # otherwise its writer may still be at work
                 self._use(found)
             self._last = found
@@ -95,11 +95,9 @@ class TokenWatch:
         for listener in self.listeners:
             listener()
 
-
-def _read(path: str) -> ClusterToken | str:
-    """Return the token, or why the file cannot be used."""
-    try:
-        with as_starter_at(path):
-            return read_token(path)
-    except TokenError as error:
-        return str(error)
+    def _read(self, path: str) -> ClusterToken | str:
+        """Return the token, or why the file cannot be used."""
+        try:
+            return self._read_token(path)
+        except TokenError as error:
+            return str(error)

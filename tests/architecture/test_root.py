@@ -41,7 +41,7 @@ TASKS = {
         f"{ORIGINS}::test_root_lists_no_directory_for_a_push",
     ),
     "reads the cluster's credentials": (
-        "../fleet/link ../fleet/token_watch",
+        "secret_files",
         "unit/daemon/privileges/test_privileges.py::test_root_acts_only_at_a_path_that_the_user_cannot_redirect",
         f"{ORIGINS}::test_a_file_stays_closed_to_a_push_although_the_own_file_names_it",
     ),

@@ -5,9 +5,11 @@ A test fails if a page in docs/reference/ differs from what this module writes.
 
 import inspect
 import re
+import sys
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
+from typing import Any
 
 import click
 
@@ -16,6 +18,7 @@ from balancer.admin.problems.kinds import KINDS
 from balancer.admin.udp_listeners import DROPS
 from balancer.cli.main import main
 from balancer.errors import BACKEND_UNHEALTHY, OUTCOMES, Outcome, Retryable, Source
+from balancer.fleet.keys import TABLE, Key
 from balancer.telemetry.events import EVENTS
 from balancer.telemetry.metrics import ERROR_RESPONSE, FAMILIES, SHOWN_BOUNDS, Family, Kind
 from tests.docs.code_links import repair_pages
@@ -94,6 +97,34 @@ requests fail come first. Numbers of requests and clients refer to the last minu
 
 Each entry has the cause, and then the usual remedy. A problem names a more exact one if it can. After you change the
 configuration, run `balancer reload`. [Troubleshooting](../how-to/troubleshooting.md) shows how to go on.
+"""
+
+_KEYS = """# Keys in the cluster
+
+Keys below `/balancer/` belong to the balancers, and [need a credential](members.md#without-users), except for \
+reading the public ones. Each value has a `version`, because formats may change.
+"""
+
+_KEYS_OF_PROGRAMS = """\
+Programs may write drains and weights. Compare `mod_revision` in a transaction, so that no operator's change is \
+lost. `weight: null` sets no weight, and the field `decisions` may be left out.
+
+```json
+{"version": 1, "weight": 3, "drained": true, "keep_sessions": false, "by": "lb1", "at": "2026-11-21T12:00:00.000Z"}
+```
+
+## Registered backends
+
+The value is `host:port`, `http://host:port`, or `{"address": "10.0.0.5:8080", "weight": 2, "max_connections": 100, \
+"backup": false}`. Only `address`, or `Addr` of etcd's Go library, is required. Host names are [looked \
+up](failure-rules.md#names-of-backends). Unix sockets and `https://` are refused; only the pool's `tls` decides \
+about TLS.
+
+A key that was written without a credential before a pool named its prefix is ignored and logged. Only an upgrade \
+keeps such keys.
+
+A pool takes up to 1,000 registrations, and the file's backend wins over one of the same name. A local drain or \
+weight ends when the key gets a new value. While the cluster does not answer, the backends stay.
 """
 
 
@@ -229,7 +260,21 @@ def commands() -> str:
     return "\n".join(parts)
 
 
+def _properties(key: Key[Any]) -> str:
+    lease = f"{key.lease / 3600:g} h" if key.lease >= 3600 else f"{key.lease:g} s"
+    most = f"{key.most:,} keys" if key.most < sys.maxsize else ""
+    size = f"{key.size // 1024} KiB" if key.size < sys.maxsize else ""
+    parts = lease if key.lease else "", most, size, "public" if key.is_public else "", key.protection.label
+    return ", ".join(filter(None, parts))
+
+
+def cluster_keys() -> str:
+    rows = ((f"`{key.pattern}`", key.content, _properties(key)) for key in TABLE)
+    return "\n".join([_KEYS, _table(("Key", "Content", "Lease, limits, protection"), rows), _KEYS_OF_PROGRAMS])
+
+
 PAGES: dict[str, Callable[[], str]] = {
+    "cluster-keys.md": cluster_keys,
     "commands.md": commands,
     "configuration.md": configuration,
     "events.md": events,

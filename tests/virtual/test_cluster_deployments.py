@@ -16,10 +16,9 @@ from balancer.cli.deploy.run import Run
 from balancer.cli.deploy.target import Target
 from balancer.cluster.store.errors import Code, CoordinationError
 from balancer.daemon.deployments import cluster_deployments
+from balancer.fleet.keys import DEPLOYMENTS, HISTORY, NODES
 from balancer.fleet.order_relay import ANSWER_WITHIN, OrderRelay
-from balancer.fleet.presence.nodes import PREFIX as NODES
-from balancer.fleet.shared.deployment_keys import PREFIX, key_of
-from balancer.fleet.shared.history_keys import PREFIX as HISTORY
+from balancer.fleet.shared.deployment_keys import key_of
 from tests.support.virtual.backends import Reply
 from tests.support.virtual.deploying import BLUE, GREEN, RED, SPARE, file
 from tests.support.virtual.fleet import TOKEN, Fleet, Machine
@@ -222,11 +221,11 @@ def test_a_deployment_ends_when_all_balancers_have_removed_its_pool(fleet: Fleet
 
 def test_one_balancer_that_returns_to_its_file_does_not_decide_for_the_others(fleet: Fleet) -> None:
     with fleet.machine("n1") as first:
-        first.virtual.run(first.client.put(NODES + "n2", '{"version": 1}'))
+        first.virtual.run(first.client.put(NODES.prefix + "n2", '{"version": 1}'))
         first.virtual.advance(1)
         discard(first)
         first.virtual.advance(3)
-        first.virtual.run(first.client.delete(NODES + "n2"))
+        first.virtual.run(first.client.delete(NODES.prefix + "n2"))
     assert at_new_machine(fleet, name="n1") == [BLUE]
     assert at_new_machine(fleet) == [GREEN]
 
@@ -316,7 +315,7 @@ def test_the_printed_way_back_has_the_scope_of_the_deployment(fleet: Fleet) -> N
         assert paste(first, overrides()[0].remedy) == 0
         assert first.addresses() == [GREEN]
         assert paste(first, overrides()[0].remedy.partition("To return to the file")[2]) == 0
-        assert len(keys(first, HISTORY)) == 4
+        assert len(keys(first, HISTORY.prefix)) == 4
     assert at_new_machine(fleet) == [BLUE]
 
 
@@ -339,7 +338,7 @@ def test_a_balancer_without_the_pool_may_still_use_the_old_server(fleet: Fleet, 
 
     monkeypatch.setattr(OrderRelay, "send", answer)
     with fleet.machine("n1") as first:
-        first.virtual.run(first.client.put(NODES + "n2", '{"version": 1}'))
+        first.virtual.run(first.client.put(NODES.prefix + "n2", '{"version": 1}'))
         first.virtual.advance(1)
         assert first.deploy(RED) == status
         assert first.said("pool api at n2" if status else f"you can stop {GREEN}")
@@ -359,7 +358,11 @@ def test_a_result_is_stored_again_while_a_drained_server_is_off(fleet: Fleet) ->
 
 def test_a_deployment_follows_was_to_new_machines_and_back_to_old_files(fleet: Fleet) -> None:
     with fleet.machine("n2", renamed()) as second:
-        assert (second.addresses(), keys(second, PREFIX), len(keys(second, HISTORY))) == ([GREEN], [key_of("www")], 1)
+        assert (second.addresses(), keys(second, DEPLOYMENTS.prefix), len(keys(second, HISTORY.prefix))) == (
+            [GREEN],
+            [key_of("www")],
+            1,
+        )
         assert second.deploy(RED, pools="www") == 0
     with fleet.machine("n1") as first:
         assert (first.problems(), first.addresses()) == ([], [RED])
@@ -382,7 +385,7 @@ def test_a_role_without_the_prefix_does_not_fail_the_deployment(fleet: Fleet, mo
         apply = first.store.service.apply
 
         async def without_the_prefix(request, *caller):
-            if PREFIX in repr(request):
+            if DEPLOYMENTS.prefix in repr(request):
                 raise CoordinationError(Code.PERMISSION_DENIED, "etcdserver: permission denied")
             return await apply(request, *caller)
 
@@ -409,9 +412,9 @@ def test_an_option_for_absent_balancers_needs_the_cluster_and_excludes_the_other
 def test_a_balancer_that_leaves_during_the_plan_is_left_out_only_on_request(fleet: Fleet, words, status, serving):
     with fleet.machine("n1") as first:
         loop = first.virtual.loop
-        first.virtual.run(first.client.put(NODES + "n2", '{"version": 1}'))
+        first.virtual.run(first.client.put(NODES.prefix + "n2", '{"version": 1}'))
         first.virtual.advance(1)
-        loop.call_later(3, lambda: loop.create_task(first.client.delete(NODES + "n2")))
+        loop.call_later(3, lambda: loop.create_task(first.client.delete(NODES.prefix + "n2")))
         began = loop.time()
         assert first.deploy(RED, "--cluster", *words) == status
         assert first.addresses() == [serving]

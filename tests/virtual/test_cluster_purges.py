@@ -2,7 +2,8 @@
 
 import pytest
 
-from balancer.fleet.shared.cluster_purges import KEY, LIST_MAX
+from balancer.fleet.keys import PURGES
+from balancer.fleet.shared.cluster_purges import LIST_MAX
 from tests.support.virtual.backends import Reply
 from tests.support.virtual.deploying import BLUE, file
 from tests.support.virtual.fleet import Fleet, Machine
@@ -43,8 +44,8 @@ def test_old_purges_are_dropped_and_a_balancer_that_missed_them_purges_everythin
     first = three[0]
     for number in range(5):
         first.done("cache", "purge", f"{SITE}/{number}{'x' * (LIST_MAX // 3)}", "--cluster")
-    assert len(first.virtual.run(first.client.get(KEY)).value) < 1.5 * LIST_MAX
-    first.virtual.run(first.client.put(KEY, "no list"))
+    assert len(first.virtual.run(first.client.get(PURGES.prefix)).value) < 1.5 * LIST_MAX
+    first.virtual.run(first.client.put(PURGES.prefix, "no list"))
     first.virtual.until(lambda: first.virtual.events("cluster.key_ignored"))
     assert {bodies(each) for each in three} == {(b"old", b"old")}
     first.done("cache", "purge", f"{SITE}/another", "--cluster")

@@ -14,7 +14,6 @@ from balancer.client.errors import NotAcquiredError
 from balancer.client.grant import Grant
 from balancer.clock import wall
 from balancer.cluster.store.errors import CoordinationError
-from balancer.credentials.cluster_token import SealError
 from balancer.daemon.acme import storage
 from balancer.daemon.acme.certificate_orders import CertificateOrders, Reapply, Step, why
 from balancer.daemon.acme.certificate_process import CertificateProcess
@@ -22,8 +21,10 @@ from balancer.daemon.acme.certificate_state import CertificateState, leaf_of
 from balancer.daemon.acme.messages import Answer, Challenge, Failed, Made, Seal, Unseal
 from balancer.daemon.acme.published_answers import PublishedAnswers
 from balancer.daemon.acme.schedule import Schedule, alone_after
+from balancer.disk.saved_json import UnreadableJsonError
 from balancer.disk.text_encoding import EncodingError
-from balancer.fleet.shared.certificates import CERTIFICATES, Sharing
+from balancer.fleet.keys import CERTIFICATES
+from balancer.fleet.shared.certificates import Sharing
 from balancer.telemetry import events
 from balancer.telemetry.aggregate import Aggregate
 from balancer.telemetry.logs import get_logger
@@ -55,7 +56,7 @@ class SharedOrders(CertificateOrders):
         parts: ClusterParts,
     ) -> None:
         super().__init__(process, answers, counted, rng, reapply)
-        self._sharing = Sharing(parts, answers, news=self.wake, connected=self._go_on)
+        self._sharing = Sharing(parts.keys, answer=answers.answer_for_others, news=self.wake, connected=self._go_on)
         self._began = wall()
 
     def tasks(self) -> list[Coroutine[Any, Any, None]]:
@@ -109,7 +110,8 @@ class SharedOrders(CertificateOrders):
 
     async def _publish(self, challenge: Challenge) -> None:
         await super()._publish(challenge)
-        await self._sharing.spread(challenge)
+        if challenge.kind == "http":  # the other answer contains a private key, which must not leave this balancer
+            await self._sharing.spread(challenge.name, challenge.answer)
 
     async def _withdraw(self) -> None:
         await super()._withdraw()
@@ -124,7 +126,7 @@ class SharedOrders(CertificateOrders):
         leaf = leaf_of(state.wanted, content)
         if leaf is None:
             reason = answer.reason if isinstance(answer, Failed) else "it does not fit this configuration"
-            log.warning(events.KEY_IGNORED, part="certificates", key=CERTIFICATES + name, reason=reason)
+            log.warning(events.KEY_IGNORED, part="certificates", key=CERTIFICATES.at(name), reason=reason)
         elif state.leaf is not None and state.leaf.ends >= leaf.ends:
             state.must_share = state.leaf.ends > leaf.ends
         else:
@@ -153,7 +155,7 @@ class SharedOrders(CertificateOrders):
             return
         state.wait_until = wall() + _OUT_OF_REACH
         reason = answer.reason if isinstance(answer, Failed) else "no answer"
-        log.warning(events.KEY_IGNORED, part="certificates", key=CERTIFICATES + name, reason=reason)
+        log.warning(events.KEY_IGNORED, part="certificates", key=CERTIFICATES.at(name), reason=reason)
 
     async def _ask(self, state: CertificateState, question: type[Seal] | type[Unseal], text: str) -> Answer:
         """Encrypt or decrypt `text` with the shared secret. `question` is Seal to encrypt, and Unseal to decrypt."""
@@ -162,8 +164,8 @@ class SharedOrders(CertificateOrders):
             return Made(self._sharing.seal(name, text.encode()))
         if path is None:
             try:
-                return Made(self._sharing.unseal(name, text).value.decode())
-            except SealError as error:
+                return Made(self._sharing.unseal(name, text).decode())
+            except UnreadableJsonError as error:
                 return Failed(str(error))
         try:
             secret = storage.read_named(path).strip()

@@ -172,8 +172,6 @@ class AdminView:
         self._automatic = automatic
         self._containers, self._kubernetes = containers, kubernetes
         self._drained = None if parts is None else parts.drained_work
-        if self._drained is not None:
-            self._drained.connect(self._work_at)
         self._aggregated = Coalesced(self._aggregate)
         self._set_initial_metrics()
 
@@ -602,7 +600,7 @@ class AdminView:
         except UnknownBackendError:
             return backend.weight
 
-    def _work_at(self, pool: str, name: str) -> int:
+    def work_at(self, pool: str, name: str) -> int:
         """Return the number of requests and tunnels at a backend.
 
         The result is higher by 1 if the backend is drained but still keeps its sticky sessions.

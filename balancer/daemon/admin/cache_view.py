@@ -86,7 +86,7 @@ class CacheView:
         elif self._everywhere is None:
             raise RefusedChangeError(ON_ITS_OWN)
         else:
-            purged = await self._everywhere.purge(purge)
+            purged = await self._everywhere.purge(purge, self._cache.purge)
         if self._cache.has_successor and not self._cache.successor_shares_store:
             raise RefusedChangeError("an upgrade is under way; purge again in a few seconds")
         return json_response(purged)

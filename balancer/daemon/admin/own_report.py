@@ -1,6 +1,6 @@
 """Makes the report that this balancer publishes in its cluster, and serves the table of all balancers."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from math import inf
 from typing import TYPE_CHECKING, Final
 
@@ -18,18 +18,17 @@ from balancer.transport.api.http_server import Request, Response
 if TYPE_CHECKING:  # a balancer without a cluster does not import these modules
     from balancer.fleet.parts import ClusterParts
     from balancer.fleet.presence.incidents import Incidents
-    from balancer.fleet.shared_config.follower import Follower
 
 MEASURE_EVERY: Final = 5.0  # seconds; traffic and problems cost more than the rest of a report
 
 
 class OwnReport:
-    """`paths` are those of the admin API."""
+    """`served()` describes our certificates by host. `paths` are those of the admin API."""
 
-    def __init__(self, view: AdminView, cluster: ClusterParts | None, shared: Follower | None) -> None:
+    def __init__(self, view: AdminView, cluster: ClusterParts | None, served: Callable[[], dict[str, str]]) -> None:
         self._view = view
         self._cluster = cluster
-        self._shared = shared
+        self._served = served
         self._traffic = Lately()
         self._measured_at = -inf
         self._measured_with: dict[str, int] = {}  # the shared versions
@@ -45,7 +44,7 @@ class OwnReport:
             await self._measure()
         shared = self._measured_with  # a report must not pair a new version with the problems of the old one
         fingerprint = await view.fingerprint.of(view.config)
-        servers = await cluster.releases.digest_of(view.config)
+        servers = await cluster.releases.digest_of(view.config, self._served())
         traffic, listed = self._traffic, view.problem_view.latest
         if listed is not self._reported:
             self._reported = listed
@@ -66,12 +65,12 @@ class OwnReport:
             problems_total=len(named),
             incidents=incidents,
             covered=covered,
-            servers="" if self._shared is not None and self._shared.is_on_trial() else servers,
+            servers="" if cluster.follower.is_on_trial() else servers,
             tokens=cluster.token.fingerprints,
         )
 
     def _versions(self) -> dict[str, int]:
-        return {} if self._shared is None else self._shared.numbers()
+        return {} if self._cluster is None else self._cluster.follower.numbers()
 
     async def _measure_now(self) -> None:
         self._measured_at = monotonic()

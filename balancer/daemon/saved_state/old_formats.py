@@ -30,7 +30,8 @@ from balancer.fleet.decisions.decision import Decision
 from balancer.fleet.decisions.deployed import Deployed, addresses_of, named_by, regular
 from balancer.fleet.decisions.deployment import Deployment
 from balancer.fleet.decisions.record import DecisionRecord
-from balancer.fleet.decisions.shared_values import Change, decisions_in, key_of
+from balancer.fleet.decisions.shared_values import decisions_in, key_of
+from balancer.fleet.values import Change
 
 TOMBSTONE = "live-changes.deleted"  # its time says when the last live change ended
 LEFTOVERS = (TOMBSTONE, "not-restored")

@@ -4,6 +4,7 @@ from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from pathlib import Path
 from random import Random
+from typing import TYPE_CHECKING
 
 from balancer.admin.problems.kinds import Problem
 from balancer.config.model import Config, ResolvedBackend
@@ -19,9 +20,12 @@ from balancer.daemon.sources.names.saved_names import SavedNames
 from balancer.daemon.sources.source import Source, SourceContext
 from balancer.telemetry.aggregate import Aggregate
 
+if TYPE_CHECKING:  # a balancer without a cluster does not import these modules
+    from balancer.fleet.parts import ClusterParts
+
 
 class AllSources(Part):
-    """`serves(slot)` is whether a backend gets requests. `further` has the cluster's source, if there is one."""
+    """`serves(slot)` is whether a backend gets requests."""
 
     def __init__(
         self,
@@ -32,7 +36,7 @@ class AllSources(Part):
         *,
         context: SourceContext,
         serves: Callable[[int], bool],
-        further: Sequence[Source],
+        cluster: ClusterParts | None,
     ) -> None:
         self.found = found
         self.names = BackendNames(saved=SavedNames(folder / runtime_dir.KNOWN_NAMES))
@@ -40,7 +44,11 @@ class AllSources(Part):
         self.name_refresh = NameRefresh(self.names, self.dead_names, counted)
         self.containers = ContainerRoutes(folder)
         self.kubernetes = ServiceBackends(found, folder, rng)
-        self.each = [self.name_refresh, self.containers, self.kubernetes, *further]
+        self.each: list[Source] = [self.name_refresh, self.containers, self.kubernetes]
+        if cluster is not None:
+            from balancer.daemon.sources.registered.discovery import Discovery
+
+            self.each.append(Discovery(cluster.link, found, folder))
         self._context = context
 
     def configure(self, config: Config, backends: Sequence[ResolvedBackend]) -> None:

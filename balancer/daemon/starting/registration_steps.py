@@ -18,6 +18,7 @@ from balancer.cluster.store.errors import CoordinationError
 from balancer.config.model import Bind, Config, EmbeddedCluster
 from balancer.daemon.privileges.runtime_dir import REGISTERED_BACKENDS
 from balancer.disk.saved_json import UnreadableJsonError
+from balancer.fleet.keys import NODES
 from balancer.fleet.registered.registrations import from_bytes
 from balancer.transport.api.connection_names import plain_ip
 
@@ -69,7 +70,7 @@ async def _has_users(cluster: EmbeddedCluster) -> bool:
     url = f"{'http' if tls is None else 'https'}://{address.text}"
     try:
         async with Coordination(url, tls=tls, timeout=_ASK_WITHIN, environ={}) as client:
-            await client.get_prefix("/balancer/nodes/", serializable=True, keys_only=True)
+            await client.get_prefix(NODES.prefix, serializable=True, keys_only=True)
     except CoordinationError as error:
         return error.message == WITHOUT_USER
     return False

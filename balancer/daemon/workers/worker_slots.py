@@ -95,7 +95,7 @@ class Workers:
         self.lending = SocketAssignment(bindings, self._inboxes, self._accepting)
         self._on_login = on_login
         self._lifeline = lifeline
-        self.limit_use = limit_use
+        self._limit_use = limit_use
         self.restarts_total = 0
         self.last_death = -inf  # when a worker has last ended without being asked to
         self.started = asyncio.Event()  # each slot has had a worker that serves
@@ -251,7 +251,9 @@ class Workers:
         self._restarts.setdefault(slot, RestartBackoff())
         try:
             child = spawn(
-                slot, self._orders, Receivers(self._on_report, self._standings.outcomes, self.limit_use, self._on_login)
+                slot,
+                self._orders,
+                Receivers(self._on_report, self._standings.outcomes, self._limit_use, self._on_login),
             )
         except OSError as error:
             raise WorkerError(f"worker {slot} cannot be started: {error.strerror}") from error

@@ -1,8 +1,5 @@
 """The keys and values in which the cluster stores decisions. No I/O.
 
-    /balancer/changes/POOL/NAME         the drain and the weight of a backend
-    /balancer/decisions/KIND/POOL/NAME  any other decision
-
 Programs write, and 0.9.0 has stored, only the plain fields of `Change`. So these count, and `decisions` only adds to
 them.
 """
@@ -12,26 +9,15 @@ from datetime import UTC, datetime
 from typing import Final
 from urllib.parse import quote, unquote
 
-import msgspec
 from msgspec.structs import replace
 
 from balancer.admin.authors import BY_MAX, one_line
-from balancer.admin.changes import Weight
+from balancer.fleet import keys
 from balancer.fleet.decisions.decision import Decision
+from balancer.fleet.values import Change
 
-CHANGES: Final = "/balancer/changes/"
-OTHERS: Final = "/balancer/decisions/"
-VERSION: Final = 1
-
-
-class Change(msgspec.Struct, frozen=True, kw_only=True):
-    version: int = VERSION
-    weight: Weight | None = None
-    drained: bool = False
-    keep_sessions: bool = False
-    by: str = ""
-    at: str = ""  # RFC 3339; with `by`, it identifies the drain in the reports of drained work
-    decisions: tuple[Decision, ...] = ()
+CHANGES: Final = keys.CHANGES.prefix
+OTHERS: Final = keys.DECISIONS.prefix
 
 
 def key_of(decision: Decision) -> str:

@@ -13,7 +13,6 @@ from balancer.admin.problems import kinds
 from balancer.admin.problems.kinds import BALANCER_FAILING, BALANCER_MISSING, BALANCER_NOT_READY, Problem
 from balancer.admin.problems.onsets import keyed
 from balancer.config.model import Config
-from balancer.fleet.link import ClusterLink
 from balancer.fleet.presence.differing_pools import Releases
 from balancer.fleet.presence.incidents import UNNAMED, IncidentIds, Incidents, summaries
 from balancer.fleet.presence.nodes import Nodes
@@ -44,21 +43,19 @@ class Sight(NamedTuple):
 class ClusterProblems:
     """In all methods, `found` has the problems of this balancer before they were folded, and `listed` after it."""
 
-    def __init__(self, link: ClusterLink, nodes: Nodes, reports: Reports, roster: Roster, releases: Releases) -> None:
-        self._name = link.name
+    def __init__(
+        self, nodes: Nodes, reports: Reports, roster: Roster, releases: Releases, config: Callable[[], Config]
+    ) -> None:
+        self._name = nodes.name
         self._nodes = nodes
         self._reports = reports
         self._roster = roster
         self._releases = releases
-        self._ids = IncidentIds(link.name)
-        self._config: Callable[[], Config] | None = None
+        self._ids = IncidentIds(nodes.name)
+        self._config = config
         self._published: Incidents = {}
 
-    def connect(self, config: Callable[[], Config]) -> None:
-        self._config = config
-
     def id_of(self, key: str, problem: Problem) -> str:
-        assert self._config is not None, "connect comes first"
         return self._ids.of(key, problem, self._config())
 
     def _by_id(self, problems: Sequence[Problem]) -> dict[str, Problem]:

@@ -1,9 +1,6 @@
 """Finds the pools for which balancers use different servers, as after a rollback at one machine. It also finds the
 hosts for which they have different certificates, as after a renewal at one machine.
 
-    /balancer/servers/NAME  {"version": 1, "digest": "...", "pools": {"shop": "10.0.0.1:80, 10.0.0.2:80"},
-                             "certificates": {"shop.example.com": "3fa9c1d2 (expires 2027-04-01)"}}
-
 Left out are pools with a deployment under way or with discovered backends, and backups and backends of one machine.
 
 Invariant: a report has only the digest of this table. The table is written and read only while digests differ, so
@@ -11,7 +8,7 @@ balancers that agree cause no work in the cluster.
 """
 
 import asyncio
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import suppress
 from typing import Final
 
@@ -22,16 +19,14 @@ from balancer.admin.status import address_text
 from balancer.cluster.store.errors import CoordinationError
 from balancer.config.model import Config, Pool
 from balancer.config.model.containers import SUFFIX
-from balancer.disk.saved_json import UnreadableJsonError, decode
-from balancer.fleet.link import ClusterLink
+from balancer.fleet.key_space import KeySpace
+from balancer.fleet.keys import SERVERS
 from balancer.fleet.presence.incidents import incident_id, is_local
-from balancer.fleet.presence.nodes import Nodes
 from balancer.fleet.presence.report import Report
 from balancer.fleet.presence.reports import Reports
+from balancer.fleet.values import Servers
 from balancer.transport.scheduling.ticks import sleep_about
 
-PREFIX: Final = "/balancer/servers/"
-VERSION: Final = 1
 LOOK_EVERY: Final = 1.0
 SETTLED_AFTER: Final = 3  # looks; one change does not reach all balancers and their reports at the same moment
 POOLS_MAX: Final = 5000  # with _TEXT_MAX, the table fits into one value
@@ -41,39 +36,31 @@ _TEXT_MAX: Final = 80
 _PER_TURN: Final = 500  # after this many pools, other tasks can run
 
 
-class _Servers(msgspec.Struct, frozen=True, kw_only=True):
-    version: int = VERSION
-    digest: str = ""
-    pools: dict[str, str] = {}
-    certificates: dict[str, str] = {}
-
-
 class Releases:
-    """`problems` has one problem for each pool that differs. `served()` describes our certificates by host.
+    """`problems` has one problem for each pool that differs.
 
     `certificates` has a line for each difference. These are no problems, because machines may have their own.
     """
 
-    def __init__(self, link: ClusterLink, nodes: Nodes, reports: Reports) -> None:
+    def __init__(self, keys: KeySpace, reports: Reports) -> None:
         self.problems: list[Problem] = []
         self.certificates: list[str] = []
-        self.served: Callable[[], dict[str, str]] = dict
         self._served: dict[str, str] = {}
-        self._link = link
-        self._nodes = nodes
+        self._keys = keys
         self._reports = reports
         self._config: Config | None = None
         self._texts: dict[str, tuple[Pool, str]] = {}
-        self._own = _Servers()
-        self._written = ("", 0)  # the digest and the lease of our key
-        self._others: dict[str, _Servers] = {}
+        self._own = Servers()
+        self._others: dict[str, Servers] = {}
         self._compared: dict[str, str] = {}  # the digests for which `_differing` was computed, by balancer
         self._differing: list[Problem] = []
         self._looks: dict[str | None, int] = {}  # for how long each pool has differed
 
-    async def digest_of(self, config: Config) -> str:
-        """Return the digest of the servers in `config`, which are compared from now on. "" means no servers."""
-        served = self.served()
+    async def digest_of(self, config: Config, served: dict[str, str]) -> str:
+        """Return the digest of the servers in `config` and of the certificates `served` by host, or "" for none.
+
+        These are compared from now on.
+        """
         if config is not self._config or (served is not self._served and served != self._served):
             texts = {}
             for place, pool in enumerate(config.pools[:POOLS_MAX] if config.listeners else (), start=1):
@@ -86,7 +73,7 @@ class Releases:
             content = [pools, hosts] if hosts else pools
             digest = incident_id(msgspec.json.encode(content, order="sorted").decode()) if content else ""
             self._config, self._texts, self._served = config, texts, served
-            self._own = _Servers(digest=digest, pools=pools, certificates=hosts)
+            self._own = Servers(digest=digest, pools=pools, certificates=hosts)
         return self._own.digest
 
     async def run(self) -> None:
@@ -96,17 +83,16 @@ class Releases:
                 await self._look()
 
     async def _look(self) -> None:
-        lease, reports, own = self._nodes.lease, self._reports.of_live(), self._own
-        if lease is None or self._link.name not in reports:
+        reports, own = self._reports.of_live(), self._own
+        if self._keys.nodes.lease is None or self._keys.name not in reports:
             return
-        ours = reports.pop(self._link.name)
+        ours = reports.pop(self._keys.name)
         comparable = {name: each.servers for name, each in reports.items() if _is_comparable(ours, each)}
         unlike = {name: digest for name, digest in comparable.items() if digest != own.digest}
-        if unlike and self._written != (own.digest, lease.id):
-            await self._link.client.put(PREFIX + self._link.name, msgspec.json.encode(own), lease=lease.id)
-            self._written = (own.digest, lease.id)
+        if unlike and self._keys.published(SERVERS) != own:
+            await self._keys.publish(SERVERS, own)
         self._others = {name: await self._table_of(name, digest) for name, digest in unlike.items()}
-        tables = {name: self._others.get(name, own) for name in (self._link.name, *comparable)}
+        tables = {name: self._others.get(name, own) for name in (self._keys.name, *comparable)}
         digests = {name: table.digest for name, table in tables.items()}
         if digests != self._compared:
             self._compared = digests
@@ -115,14 +101,13 @@ class Releases:
         self._looks = {each.pool: self._looks.get(each.pool, 0) + 1 for each in self._differing}
         self.problems = [each for each in self._differing if self._looks[each.pool] > SETTLED_AFTER]
 
-    async def _table_of(self, name: str, digest: str) -> _Servers:
+    async def _table_of(self, name: str, digest: str) -> Servers:
         """Return the last known table if the one with `digest` has not been written yet."""
-        known = self._others.get(name, _Servers())
-        if known.digest != digest and (found := await self._link.client.get(PREFIX + name, serializable=True)):
-            with suppress(UnreadableJsonError):
-                table = decode(found.value, _Servers, VERSION)
-                return table if table.digest == digest else known
-        return known
+        known = self._others.get(name, Servers())
+        if known.digest == digest:
+            return known
+        table = SERVERS.value_in(await self._keys.link.client.get(SERVERS.at(name), serializable=True))
+        return table if table is not None and table.digest == digest else known
 
 
 def _is_comparable(ours: Report, theirs: Report) -> bool:
@@ -140,7 +125,7 @@ def _servers_of(pool: Pool) -> str:
     return text if len(text) <= _TEXT_MAX else f"{text[:_TEXT_MAX].rpartition(', ')[0]} and more ({incident_id(text)})"
 
 
-def _other_certificates(tables: dict[str, _Servers]) -> list[str]:
+def _other_certificates(tables: dict[str, Servers]) -> list[str]:
     users: dict[str, dict[str, list[str]]] = {}  # the balancers, by host and certificate
     for name in sorted(tables):
         for host, text in tables[name].certificates.items():
@@ -157,7 +142,7 @@ def _other_certificates(tables: dict[str, _Servers]) -> list[str]:
     return lines
 
 
-def _differences(own: _Servers, tables: dict[str, _Servers]) -> Iterator[Problem]:
+def _differences(own: Servers, tables: dict[str, Servers]) -> Iterator[Problem]:
     unlike = [each.pools for each in tables.values() if each is not own]
     pools = {pool for other in unlike for pool, text in own.pools.items() if other.get(pool, text) != text}
     for pool in sorted(pools)[:PROBLEMS_MAX]:

@@ -1,9 +1,7 @@
 """The balancers that are alive. Each balancer writes one key with its own lease, and watches the keys of all balancers.
 
-    /balancer/nodes/NAME  {"version": 1, "release": "0.9.0"}
-
 A balancer that stops writes `"stops": true` and gives its lease back, which deletes its key. If it dies, stalls or
-loses the cluster, the key ends with the lease: within TTL, plus the time of an election. A balancer that has lost the
+loses the cluster, the key ends with the lease: within its TTL, plus the time of an election. One that has lost the
 cluster notices this before its key is deleted: `lease` becomes None.
 
 Invariant: a lease that ends does not show that a balancer has stopped. Its workers may well serve clients. So commands
@@ -14,9 +12,6 @@ import asyncio
 from collections import deque
 from collections.abc import Collection
 from contextlib import suppress
-from typing import Annotated
-
-import msgspec
 
 from balancer import __version__
 from balancer.client.errors import LeaseLostError
@@ -24,30 +19,14 @@ from balancer.client.kv import get, missing, modified_at, put
 from balancer.client.lease import Lease
 from balancer.cluster.store.errors import CoordinationError
 from balancer.cluster.store.responses import Event, EventType, KeyValue, RangeResponse, TxnResponse
-from balancer.disk.saved_json import UnreadableJsonError
 from balancer.fleet.key_mirror import KeyMirror
+from balancer.fleet.keys import NODES, NODES_MAX, STALL_MAX
 from balancer.fleet.link import CLOSE_WITHIN, NODE_PART, ClusterLink, Reached
-from balancer.fleet.presence.report import TEXT_MAX
+from balancer.fleet.values import Node
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 
 log = get_logger()
-
-PREFIX = "/balancer/nodes/"
-TTL = 2.0
-"""The duration of a balancer's lease in seconds. An etcd with its default settings grants no shorter leases.
-
-The TTL is short, so that other balancers can soon take over the duties of a dead balancer.
-"""
-
-STALL_MAX = 30.0
-"""A balancer whose key has ended without notice counts as running for this many seconds.
-
-With a tenth of a core, the reload of 4,000 pools keeps a balancer from renewing its lease for about half as long.
-"""
-
-NODES_MAX = 256
-"""The maximum number of balancers in `live`. Clusters are expected to have far fewer."""
 
 NAME_LOOK = 0.5
 """Seconds between two checks of whether another process still uses the name of this balancer."""
@@ -58,17 +37,9 @@ After a crash, the old key of this balancer still exists for one TTL. If the clu
 key exists for another TTL.
 """
 
-VERSION = 1
 # The balancer remembers the ids of this many of its own leases, because earlier leases may not have ended yet.
 _OWN_LEASES = 8
-
-
-class _Value(msgspec.Struct, frozen=True, kw_only=True):
-    """The value of a balancer's key."""
-
-    version: int = VERSION
-    release: Annotated[str, msgspec.Meta(max_length=TEXT_MAX)] = ""
-    stops: bool | msgspec.UnsetType = msgspec.UNSET
+_LEASE_LOOK = 0.1  # seconds
 
 
 class Nodes:
@@ -80,9 +51,9 @@ class Nodes:
         self.name_is_taken = False
         self.has_joined = False  # whether this balancer has ever had its key
         self._link = link
-        self._key = f"{PREFIX}{link.name}"
-        self._balancers = KeyMirror(PREFIX, "nodes", str, _value_of, changed=self._report, most=NODES_MAX)
-        self._last_values: dict[str, _Value] = {}  # of the live balancers
+        self._key = NODES.at(link.name)
+        self._balancers = KeyMirror(link, NODES, "nodes", NODES.decode, self._report)
+        self._last_values: dict[str, Node] = {}  # of the live balancers
         self._stalled: dict[str, asyncio.TimerHandle] = {}  # each with the end of its STALL_MAX
         self._has_successor = False
         # What this balancer knows about its own key:
@@ -103,6 +74,10 @@ class Nodes:
     def running(self) -> set[str]:
         """The live balancers, and those that may only be stalled."""
         return {*self.live, *self._stalled}
+
+    async def until_leased(self) -> None:
+        while self.lease is None:
+            await asyncio.sleep(_LEASE_LOOK)
 
     async def wait_for_stalled(self) -> None:
         """Wait until the balancers that are stalled now have returned, or no longer count as running."""
@@ -131,7 +106,7 @@ class Nodes:
         """Keep the key of this balancer, and watch the keys of all balancers. At the end, delete our key."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._link.keep(NODE_PART, self._keep_key))
-            tasks.create_task(self._link.keep_following("nodes", PREFIX, read=self._read, apply=self._apply))
+            tasks.create_task(self._link.keep_following("nodes", NODES.prefix, read=self._read, apply=self._apply))
 
     # ---- the key of this balancer
 
@@ -140,7 +115,7 @@ class Nodes:
         # The TTL of a lease counts from the moment when the lease is requested. So first wait until the cluster
         # answers.
         await self._link.client.get(self._key)
-        lease = await self._link.client.lease(TTL).start()
+        lease = await self._link.client.lease(NODES.lease).start()
         self._own_leases.append(lease.id)
         try:
             async with lease.while_held():
@@ -162,7 +137,7 @@ class Nodes:
     async def _leave(self, lease: Lease) -> None:
         if self.lease is not None and not self._has_successor:
             self._lease = None
-            last = put(self._key, msgspec.json.encode(_Value(release=__version__, stops=True)), lease=lease)
+            last = put(self._key, NODES.encode(Node(release=__version__, stops=True)), lease=lease)
             with suppress(CoordinationError, TimeoutError):  # then the others wait for STALL_MAX
                 async with asyncio.timeout(CLOSE_WITHIN / 2):
                     await self._link.client.txn([modified_at(self._key, self._written)], then=[last])
@@ -171,7 +146,7 @@ class Nodes:
     async def _enter(self, lease: Lease, reached: Reached) -> None:
         """Write the key of this balancer. If another process uses this name, wait until the name is free."""
         client = self._link.client
-        mine = put(self._key, msgspec.json.encode(_Value(release=__version__)), lease=lease)
+        mine = put(self._key, NODES.encode(Node(release=__version__)), lease=lease)
         while True:
             answer = await client.txn([missing(self._key)], then=[mine], otherwise=[get(self._key)])
             reached()
@@ -237,16 +212,6 @@ class Nodes:
             log.info(events.NODE_LEFT, node=name)
             if before is not None and before.stops is not True and len(self._stalled) < NODES_MAX:
                 self._stalled[name] = asyncio.get_running_loop().call_later(STALL_MAX, self._stalled.pop, name)
-
-
-def _value_of(_name: str, value: bytes) -> _Value:
-    try:
-        found = msgspec.json.decode(value, type=_Value)
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-        raise UnreadableJsonError(str(error)) from None
-    if found.version != VERSION:
-        raise UnreadableJsonError(f"version {found.version}; this balancer reads version {VERSION}")
-    return found
 
 
 def _only(answer: TxnResponse) -> KeyValue | None:

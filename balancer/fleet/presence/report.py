@@ -8,10 +8,8 @@ from typing import Annotated, Final
 import msgspec
 
 from balancer.admin.problems.kinds import CUT_OFF, NO_MAJORITY, STOPPING, Problem
-from balancer.disk.saved_json import UnreadableJsonError, decode
 
 VERSION: Final = 1
-BYTES_MAX: Final = 16 * 1024  # a real report has a few hundred bytes
 TEXT_MAX: Final = 200
 PROBLEMS_MAX: Final = 5
 INCIDENTS_MAX, COVERED_MAX, SUMMARY_BYTES = 150, 200, 4000  # together less than 11 KB
@@ -68,10 +66,3 @@ def causes_of(report: Report) -> tuple[str, ...]:
     total = len(report.incidents) + len(named)
     more = total - len(causes)
     return (*causes, f"{more:,} more problem{'s' * (more > 1)}") if more else tuple(causes)
-
-
-def read_report(_name: str, value: bytes) -> Report:
-    """Raises UnreadableJsonError if `value` is no report, or exceeds a limit."""
-    if len(value) > BYTES_MAX:
-        raise UnreadableJsonError(f"it has {len(value):,} bytes, and a report has at most {BYTES_MAX:,}")
-    return decode(value, Report, VERSION)

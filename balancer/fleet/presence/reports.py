@@ -1,25 +1,21 @@
 """Publishes the report of this balancer, and keeps the reports of all balancers in memory.
 
-    /balancer/reports/NAME  a `Report`, bound to the balancer's lease
-
 Invariant: only changes are written. Traffic counts as changed only after a large step, and at most once in
 TRAFFIC_EVERY seconds. So an idle cluster writes nothing, and a steady one almost nothing.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncGenerator, Awaitable, Callable
 from math import inf
 from typing import Final
 
 import msgspec
 
-from balancer.fleet.key_mirror import KeyMirror
-from balancer.fleet.link import ClusterLink, Reached
-from balancer.fleet.presence.nodes import NODES_MAX, Nodes
-from balancer.fleet.presence.report import Report, read_report
+from balancer.fleet.key_space import KeySpace
+from balancer.fleet.keys import REPORTS
+from balancer.fleet.presence.report import Report
 from balancer.transport.scheduling.ticks import sleep_about
 
-PREFIX: Final = "/balancer/reports/"
 LOOK_EVERY: Final = 1.0  # seconds between two comparisons of our state with the published one
 TRAFFIC_EVERY: Final = 10.0
 # A rate has changed if it differs from the published one by this share, and by this many requests per second.
@@ -28,17 +24,13 @@ NOT_REPORTED: Final = "it has not reported its state"
 
 
 class Reports:
-    """The reports of all running balancers. This balancer publishes its own only after `connect`."""
+    """`describe` returns the current report of this balancer."""
 
-    def __init__(self, link: ClusterLink, nodes: Nodes) -> None:
-        self._link = link
-        self._nodes = nodes
-        self._describe: Callable[[], Awaitable[Report]] | None = None
-        self._published = KeyMirror(PREFIX, "reports", str, read_report, most=NODES_MAX)
-
-    def connect(self, describe: Callable[[], Awaitable[Report]]) -> None:
-        """Set the function that returns the current report of this balancer."""
+    def __init__(self, keys: KeySpace, describe: Callable[[], Awaitable[Report]]) -> None:
+        self._keys = keys
+        self._nodes = keys.nodes
         self._describe = describe
+        self._published = keys.mirror(REPORTS, "reports", REPORTS.decode)
 
     def of_live(self) -> dict[str, Report]:
         """Return the published report of each running balancer, also of this one. It never waits for the cluster.
@@ -52,28 +44,21 @@ class Reports:
         return self._published.values.get(name) or Report(release=self._nodes.release_of(name), reason=NOT_REPORTED)
 
     async def run(self) -> None:
-        published = self._published
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._link.keep("report", self._publish))
-            tasks.create_task(self._link.keep_following("reports", PREFIX, read=published.read, apply=published.apply))
+            tasks.create_task(self._keys.keep_publishing("report", REPORTS, self._changed_reports))
+            tasks.create_task(self._published.run())
 
-    async def _publish(self, reached: Reached) -> None:
-        name, now = self._link.name, asyncio.get_running_loop().time
-        key = f"{PREFIX}{name}"
-        await self._link.client.get(key)
-        reached()
-        written_with, written_at = 0, -inf
+    async def _changed_reports(self) -> AsyncGenerator[Report]:
+        now, written_at = asyncio.get_running_loop().time, -inf
         while True:
-            lease = self._nodes.lease
-            if lease is not None and self._describe is not None:
-                report = await self._describe()
-                # The comparison is with the cluster's copy, so a report that another client has changed is repaired.
-                known = self._published.values.get(name) if lease.id == written_with else None
-                if known is None or _differs(report, known, with_traffic=now() >= written_at + TRAFFIC_EVERY):
-                    answer = await self._link.client.put(key, msgspec.json.encode(report), lease=lease.id)
-                    self._published.wrote(name, report, answer.header.revision)
-                    written_with, written_at = lease.id, now()
-            await sleep_about(LOOK_EVERY if lease is not None else LOOK_EVERY / 10)
+            await self._nodes.until_leased()
+            report = await self._describe()
+            # The comparison is with the cluster's copy, so a report that another client has changed is repaired.
+            known = self._keys.published(REPORTS) and self._published.values.get(self._keys.name)
+            if known is None or _differs(report, known, with_traffic=now() >= written_at + TRAFFIC_EVERY):
+                yield report
+                written_at = now()
+            await sleep_about(LOOK_EVERY)
 
 
 def _differs(new: Report, old: Report, *, with_traffic: bool) -> bool:

@@ -1,11 +1,9 @@
 """Lists all balancers of the cluster for the admin API, including the missing ones.
 
 A balancer is missing if it is known, but not alive. The members of an embedded cluster are known, except its spares. A
-balancer without a member makes itself known with a key that outlives it:
+balancer without a member makes itself known with a key that outlives it.
 
-    /balancer/known/NAME  {"version": 1}
-
-Invariant: the key has a lease of KNOWN_FOR seconds, so the row of a retired machine ends by itself.
+Invariant: the key has a long lease, so the row of a retired machine ends by itself.
 """
 
 import asyncio
@@ -15,18 +13,17 @@ from typing import Final
 
 from balancer.admin.balancers import Balancers, BalancerStatus
 from balancer.cluster.store.errors import CoordinationError
+from balancer.fleet.keys import KNOWN
 from balancer.fleet.link import ClusterLink, Reached
 from balancer.fleet.presence.differing_pools import Releases
 from balancer.fleet.presence.membership import Membership
-from balancer.fleet.presence.nodes import NODES_MAX, Nodes
+from balancer.fleet.presence.nodes import Nodes
 from balancer.fleet.presence.report import TEXT_MAX, Report, causes_of
 from balancer.fleet.presence.reports import NOT_REPORTED, Reports
+from balancer.fleet.values import Mark
 from balancer.transport.scheduling.ticks import sleep_about
 
-PREFIX: Final = "/balancer/known/"
-KNOWN_FOR: Final = 24 * 3600.0
 READ_WITHIN: Final = 1.0  # seconds; after that, the names of the last read are used
-_VALUE: Final = b'{"version":1}'
 LOOK_EVERY: Final = 1.0
 MISSING: Final = "it is stopped, or cut off from the cluster"
 
@@ -79,7 +76,7 @@ class Roster:
         """Return the command that ends the row of a balancer."""
         if name in self._members():
             return f"balancer cluster members remove {shlex.quote(name)}"
-        return f"balancer cluster kv del {shlex.quote(PREFIX + name)}"
+        return f"balancer cluster kv del {shlex.quote(KNOWN.at(name))}"
 
     async def run(self) -> None:
         """Read the known names when a balancer comes or goes, and while one is missing."""
@@ -104,8 +101,10 @@ class Roster:
             return False
         with suppress(CoordinationError, TimeoutError):  # `Membership` reports a cluster that does not answer
             async with asyncio.timeout(READ_WITHIN):
-                answer = await self._link.client.get_prefix(PREFIX, limit=NODES_MAX, serializable=True, keys_only=True)
-            self._known = [kv.key.decode(errors="replace").removeprefix(PREFIX) for kv in answer.kvs]
+                answer = await self._link.client.get_prefix(
+                    KNOWN.prefix, limit=KNOWN.most, serializable=True, keys_only=True
+                )
+            self._known = [KNOWN.name_of(kv) for kv in answer.kvs]
             return True
         return False
 
@@ -114,11 +113,11 @@ class Roster:
         await self._link.keep("known balancers", self._keep_key)
 
     async def _keep_key(self, reached: Reached) -> None:
-        client, key = self._link.client, f"{PREFIX}{self._link.name}"
+        client, key = self._link.client, KNOWN.at(self._link.name)
         await client.get(key)
-        lease = await client.lease(KNOWN_FOR).start()
+        lease = await client.lease(KNOWN.lease).start()
         try:
-            await client.put(key, _VALUE, lease=lease)
+            await client.put(key, KNOWN.encode(Mark()), lease=lease)
         except CoordinationError:
             await lease.give_up()  # or each attempt would leave a lease behind for a day
             raise

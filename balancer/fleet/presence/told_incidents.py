@@ -1,10 +1,6 @@
 """Lets the balancers of a cluster agree on what `notify` has told.
 
-    /balancer/notify/told  {"version": 1, "open": {ID: SUMMARY}, "ended": [ID]}
-    /balancer/notify/turn  a lock
-
-`open` has the incidents whose beginning was told, but not their end. `ended` has the ends of the last message. There is
-no fixed sender: whoever has news takes the lock, leaves out what was told, posts the rest, and writes the key.
+There is no fixed sender: whoever has news takes the lock, leaves out what was told, posts the rest, and writes the key.
 
 Invariant: a failure can repeat a message, but never suppresses one. The key is written after the message, and a
 balancer that does not get the lock posts without it.
@@ -15,38 +11,25 @@ from collections.abc import AsyncIterator, Callable, Collection, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from typing import Final
 
-import msgspec
-
 from balancer.admin.problems.kinds import Problem
 from balancer.cluster.store.errors import CoordinationError
-from balancer.disk.saved_json import UnreadableJsonError, decode
-from balancer.fleet.key_mirror import KeyMirror
-from balancer.fleet.link import ClusterLink
+from balancer.fleet.key_space import KeySpace
+from balancer.fleet.keys import TOLD, TURN
 from balancer.fleet.presence.incidents import UNNAMED, Incidents, summaries
-from balancer.fleet.presence.nodes import Nodes
+from balancer.fleet.values import Told
 
-KEY: Final = "/balancer/notify/told"
-LOCK: Final = "/balancer/notify/turn"
-VERSION: Final = 1
 OPEN_MAX: Final = 5000  # each balancer tells further incidents itself
 SUMMARY_BYTES: Final = 64 * 1024
 TURN_WITHIN: Final = 15.0  # seconds; the holder's webhook may take 10
 TURN_WITHIN_CUT_OFF: Final = 3.0  # enough for an election
-_LOCK_TTL: Final = 5.0
-
-
-class _Told(msgspec.Struct, frozen=True, kw_only=True):
-    version: int = VERSION
-    open: Incidents = {}
-    ended: tuple[str, ...] = ()
 
 
 class ToldIncidents:
-    def __init__(self, link: ClusterLink, nodes: Nodes) -> None:
-        self._link = link
-        self._nodes = nodes
-        self._mirror = KeyMirror(KEY, "notify", str, _read, changed=self._changed, most=1)
-        self._told: _Told | None = None
+    def __init__(self, keys: KeySpace) -> None:
+        self._keys = keys
+        self._nodes = keys.nodes
+        self._mirror = keys.mirror(TOLD, "notify", TOLD.decode, self._changed)
+        self._told: Told | None = None
         self._unsaved: Incidents = {}  # what this balancer has told since its last write; None stands for an end
         self._wanted = asyncio.Event()
         self._on_ended: Callable[[Collection[str]], None] = lambda _ids: None
@@ -58,7 +41,7 @@ class ToldIncidents:
 
     async def run(self) -> None:
         await self._wanted.wait()
-        await self._link.keep_following("notify", KEY, read=self._mirror.read, apply=self._mirror.apply)
+        await self._mirror.run()
 
     def open(self) -> dict[str, Problem]:
         """Return the incidents whose beginning was told, but not their end."""
@@ -88,31 +71,22 @@ class ToldIncidents:
                     await self._save()
 
     async def _lock(self, stack: AsyncExitStack) -> bool:
-        client = self._link.client
         try:
             async with asyncio.timeout(TURN_WITHIN_CUT_OFF if self._nodes.lease is None else TURN_WITHIN):
-                await stack.enter_async_context(client.lock(LOCK, ttl=_LOCK_TTL, interrupt=False))
-                found = await client.get(KEY)
+                await stack.enter_async_context(self._keys.link.client.lock(TURN.at(), ttl=TURN.lease, interrupt=False))
+                await self._keys.read(TOLD)  # the watch may be behind
         except CoordinationError, TimeoutError:
             return False
-        if found is not None:  # the watch may be behind
-            with suppress(UnreadableJsonError):
-                self._mirror.wrote("", _read("", found.value), found.mod_revision)
         return True
 
     async def _save(self) -> None:
-        still_open = summaries(self.open(), self._link.name, most=OPEN_MAX, room=SUMMARY_BYTES)
-        told = _Told(open=still_open, ended=tuple(key for key, problem in self._unsaved.items() if problem is None))
-        answer = await self._link.client.put(KEY, msgspec.json.encode(told))
-        self._mirror.wrote("", told, answer.header.revision)
+        still_open = summaries(self.open(), self._keys.name, most=OPEN_MAX, room=SUMMARY_BYTES)
+        told = Told(open=still_open, ended=tuple(key for key, problem in self._unsaved.items() if problem is None))
+        await self._keys.write(TOLD.put("", told))
         self._unsaved = {}
 
     def _changed(self, names: Collection[str]) -> None:
         before, told = self._told, self._mirror.values.get("")
-        self._told = told or _Told()
+        self._told = told or Told()
         if "" in names and before is not None and told is not None:  # at the first read, `ended` is history
             self._on_ended({*told.ended, *before.open}.difference(told.open, self._unsaved))
-
-
-def _read(_name: str, value: bytes) -> _Told:
-    return decode(value, _Told, VERSION)

@@ -9,12 +9,10 @@ import asyncio
 from collections.abc import Iterable
 from typing import Any, Final
 
-import msgspec
 from msgspec.structs import replace
 
 from balancer.cluster.member.bootstrap import origin_in
 from balancer.cluster.store.access_keys import (
-    REGISTRIES,
     SETTLING,
     Guard,
     Registry,
@@ -22,6 +20,7 @@ from balancer.cluster.store.access_keys import (
     guards_over,
     registry_in,
 )
+from balancer.fleet.keys import REGISTRIES
 from balancer.fleet.link import ClusterLink, Reached
 
 SETTLE: Final = 0.2
@@ -33,7 +32,7 @@ class PrefixGuards:
 
     def __init__(self, link: ClusterLink) -> None:
         self._link = link
-        self._key = REGISTRIES + link.name
+        self._key = REGISTRIES.at(link.name)
         origin = None if link.member_settings is None else origin_in(link.member_settings.data_dir)
         self._has_earlier_data = origin is not None and (origin.begun or origin.backup is not None)
         self._wanted: frozenset[str] | None = None
@@ -83,7 +82,7 @@ class PrefixGuards:
 
     async def _store(self, wanted: frozenset[str]) -> None:
         client = self._link.client
-        answer = await client.get_prefix(REGISTRIES)
+        answer = await client.get_prefix(REGISTRIES.prefix)
         stored = answer.kvs
         own = [kv for kv in stored if kv.key == self._key.encode()]
         prefixes = {prefix.encode("utf-8", "surrogatepass") for prefix in wanted}
@@ -97,13 +96,13 @@ class PrefixGuards:
         existing = guards_in(stored)
         oldest = {prefix: min(guards_over(existing, prefix), key=_since, default=new) for prefix in sorted(prefixes)}
         guards = [replace(guard, prefix=prefix) for prefix, guard in oldest.items()]
-        await client.put(self._key, msgspec.json.encode(replace(registry, guards=guards)))
+        await client.put(self._key, REGISTRIES.encode(replace(registry, guards=guards)))
         self._has_earlier_data = False  # a key that is missing from now on was deleted
         if any(guard.since == SETTLING for guard in guards):
             await asyncio.sleep(SETTLE)
-            revision = (await client.get_prefix(REGISTRIES, keys_only=True)).header.revision
+            revision = (await client.get_prefix(REGISTRIES.prefix, keys_only=True)).header.revision
             guards = [replace(guard, since=min(guard.since, revision)) for guard in guards]
-            await client.put(self._key, msgspec.json.encode(replace(registry, guards=guards)))
+            await client.put(self._key, REGISTRIES.encode(replace(registry, guards=guards)))
 
 
 def _since(guard: Guard) -> int:

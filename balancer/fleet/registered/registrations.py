@@ -18,12 +18,11 @@ from balancer.config.model.pools import REGISTERED_MAX
 from balancer.config.schema import addresses
 from balancer.config.schema.scalars import shown
 from balancer.disk.saved_json import decode
+from balancer.fleet.keys import REGISTRATIONS
 
 BACKENDS_MAX = REGISTERED_MAX
 """A pool uses at most this many registered backends. It uses the backends that registered first."""
-KEYS_MAX = 10_000
-"""The maximum number of keys that are kept for one pool."""
-VALUE_MAX = 4096
+KEYS_MAX, VALUE_MAX = REGISTRATIONS.most, REGISTRATIONS.size  # the first is for each pool
 VERSION = 1
 PROBLEMS_MAX = 20
 """At most this many problems are reported together. All further problems are only counted."""

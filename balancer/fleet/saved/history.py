@@ -13,8 +13,8 @@ from msgspec.structs import replace
 from balancer.admin.authors import Author
 from balancer.admin.decisions import ENTRIES_MAX, Entry
 from balancer.clock import wall
-from balancer.daemon.saved_state.saved_file import SavedFile
 from balancer.disk.saved_json import UnreadableJsonError, decode
+from balancer.fleet.host import StateFile
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 
@@ -30,7 +30,7 @@ class _Saved(msgspec.Struct, frozen=True):
 
 
 class History:
-    def __init__(self, file: SavedFile) -> None:
+    def __init__(self, file: StateFile) -> None:
         self._file = file
         saved = self._load()
         self._revision = saved.revision  # of the newest entry of the cluster that this balancer knows

@@ -11,19 +11,17 @@ user must not be able to choose what the balancer serves.
 import os
 from collections.abc import Iterable, Mapping
 from pathlib import Path
-from typing import Annotated, Final
+from typing import Final
 
 import msgspec
 
-from balancer.admin.shared_config import Version
 from balancer.config.reading.shared_parts import SECRETS
 from balancer.credentials.cluster_token import ClusterToken, Purpose, SealError, TokenError, read_token
 from balancer.disk.saved_json import UnreadableJsonError, decode
+from balancer.fleet.values import History
 
 FILE: Final = "shared-config.json"
 VERSION: Final = 1
-
-History = Annotated[tuple[Version, ...], msgspec.Meta(min_length=1)]
 
 
 class Copy(msgspec.Struct, frozen=True):

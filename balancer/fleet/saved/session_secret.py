@@ -11,7 +11,7 @@ from typing import Final
 from balancer.config.model import Config
 from balancer.config.model.sticky import SHARED_SECRET
 from balancer.config.model.tokens import Oidc, all_logins
-from balancer.daemon.saved_state.saved_file import SavedFile
+from balancer.fleet.host import StateFile
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 
@@ -23,7 +23,7 @@ SECRET: Final = re.compile(r"[0-9a-zA-Z]{32,200}", re.ASCII)
 class SessionSecret:
     """The secret as lines of text. The first line signs new cookies. The other lines still verify old cookies."""
 
-    def __init__(self, file: SavedFile) -> None:
+    def __init__(self, file: StateFile) -> None:
         self._file = file
         self._text = ""
 

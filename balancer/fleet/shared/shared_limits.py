@@ -1,9 +1,7 @@
 """Rate limits that all balancers of a cluster count together (`share: cluster`).
 
 Each balancer writes a report to the cluster, at most once in PUBLISH_EVERY seconds. The report says how much of each
-limit the clients have used since the previous report:
-
-    /balancer/limits/NAME  {"version": 1, "number": 17, "used": {"5577006791947779410": 100000000}}
+limit the clients have used since the previous report.
 
 `used` maps the tag of each client to its use of the limit. The use is measured in nanoseconds, as in
 `balancer/routing/rate_limits/shared_counts.py`. Every balancer adds these numbers to a table in its shared memory. Its
@@ -18,25 +16,17 @@ While the cluster does not answer, each balancer counts alone.
 """
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import AsyncGenerator, Mapping
 from typing import Final
-
-import msgspec
 
 from balancer.clock import monotonic
 from balancer.cluster.store.responses import Event
-from balancer.daemon.workers import limit_memory
-from balancer.daemon.workers.shared_memory import SharedMemory
-from balancer.daemon.workers.worker_slots import Workers
-from balancer.disk.saved_json import decode
-from balancer.fleet.key_mirror import KeyMirror
-from balancer.fleet.link import ClusterLink, Reached
-from balancer.fleet.presence.nodes import NODES_MAX, Nodes
+from balancer.fleet.key_space import KeySpace
+from balancer.fleet.keys import LIMITS
+from balancer.fleet.values import Use
 from balancer.proxy.gates.shared_use import largest
 from balancer.routing.rate_limits.shared_counts import opened, plan_of, tag_with, take
 
-PREFIX: Final = "/balancer/limits/"
-VERSION: Final = 1
 PUBLISH_EVERY: Final = 0.25  # seconds between two writes; four per second are a small load for a cluster
 ENTRIES_MAX: Final = 500  # the maximum number of clients in a value, which then has at most 20 KB
 PENDING_MAX: Final = 10_000  # the maximum number of clients whose usage still waits to be written to the cluster
@@ -49,36 +39,17 @@ This is the longest period of a limit. A wrong report cannot block a client for 
 _ANY: Final = 2**62
 
 
-class Use(msgspec.Struct, frozen=True):
-    """The value of a balancer's key. `number` is different in each value that the balancer writes."""
-
-    number: int
-    used: dict[str, int]
-    version: int = VERSION
-
-
 class SharedLimits:
-    """Reports how much of the rate limits our clients use, and reads the reports of other balancers.
+    """`cells` is the memory of all `tables`. The last table gets the use at other balancers."""
 
-    Call `connect` before `run`.
-    """
-
-    def __init__(self, link: ClusterLink, nodes: Nodes) -> None:
-        self._link = link
-        self._nodes = nodes
-        self._cells: memoryview | None = None
-        self._tables = 0
+    def __init__(self, keys: KeySpace, cells: memoryview, tables: int) -> None:
+        self._keys = keys
+        self._cells = cells
+        self._tables = tables
         self._pending: dict[int, int] = {}
         self._wake = asyncio.Event()
         self._number = 0
-        self._uses = KeyMirror(PREFIX, "rate limits", str, _use_of, most=NODES_MAX)  # the last value of each balancer
-
-    def connect(self, memory: SharedMemory, workers: Workers) -> None:
-        """Connect the shared memory and the workers. The usage at other balancers is stored in the last rate limit
-        table of `memory`. `workers` report the usage at this balancer.
-        """
-        self._cells, self._tables = limit_memory.attach(memory.limits, memory.rows)
-        workers.limit_use = self.used
+        self._uses = keys.mirror(LIMITS, "rate limits", LIMITS.decode)  # the last value of each balancer
 
     def used(self, use: Mapping[int, int]) -> None:
         """Add the report of a worker. `use` maps the tag of each client to its usage of the limit, in nanoseconds."""
@@ -90,45 +61,29 @@ class SharedLimits:
 
     async def run(self) -> None:
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._link.keep("rate limits", self._publish))
-            # Reports that are already in the cluster are too old to count. So `_apply` gets only reports that come
-            # later.
+            tasks.create_task(self._keys.keep_publishing("rate limits", LIMITS, self._reports))
+            # Reports that are already in the cluster are too old to count. So `_apply` gets only those that come later.
             part = "rate limits of others"
-            tasks.create_task(self._link.keep_following(part, PREFIX, read=self._uses.read, apply=self._apply))
+            await self._keys.link.keep_following(part, LIMITS.prefix, read=self._uses.read, apply=self._apply)
 
-    # ---- our own key
-
-    async def _publish(self, reached: Reached) -> None:
+    async def _reports(self) -> AsyncGenerator[Use]:
         # Drop the usage that was collected while the cluster did not answer. It is too old for the other balancers.
         self._pending.clear()
-        await self._link.client.get(self._key)
-        reached()
         while True:
             await self._wake.wait()
-            use = largest(self._pending, ENTRIES_MAX)
-            for tag in use:
-                del self._pending[tag]
-            lease = self._nodes.lease
-            if lease is not None and use:
+            if use := largest(self._pending, ENTRIES_MAX):
                 self._number += 1
-                value = Use(self._number, {str(tag): nanoseconds for tag, nanoseconds in use.items()})
-                await self._link.client.put(self._key, msgspec.json.encode(value), lease=lease)
+                yield Use(self._number, {str(tag): self._pending.pop(tag) for tag in [*use]})
             if not self._pending:
                 self._wake.clear()
             await asyncio.sleep(PUBLISH_EVERY)
 
-    @property
-    def _key(self) -> str:
-        return f"{PREFIX}{self._link.name}"
-
-    # ---- the keys of the others
-
     def _apply(self, event: Event) -> None:
-        name = event.kv.key.decode("utf-8", "replace").removeprefix(PREFIX)
+        name = LIMITS.name_of(event.kv)
         before = self._uses.values.get(name)
         self._uses.apply(event)
         use = self._uses.values.get(name)
-        if use is None or name == self._link.name or (before is not None and before.number == use.number):
+        if use is None or name == self._keys.name or (before is not None and before.number == use.number):
             return
         now = monotonic()
         for text, nanoseconds in list(use.used.items())[:ENTRIES_MAX]:
@@ -136,12 +91,8 @@ class SharedLimits:
                 self._add(int(text), min(max(nanoseconds, 0), USED_MAX), now)
 
     def _add(self, number: int, nanoseconds: int, now: float) -> None:
-        if self._cells is None or not nanoseconds:
+        if not nanoseconds:
             return
         own = self._tables - 1
         plan = plan_of((len(self._cells) // self._tables, own, range(own)), interval=nanoseconds, patience=_ANY)
         take(opened(self._cells), plan, tag_with(number), now)
-
-
-def _use_of(_name: str, value: bytes) -> Use:
-    return decode(value, Use, VERSION)

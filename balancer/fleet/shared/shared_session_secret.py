@@ -12,46 +12,34 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-import msgspec
-
 from balancer.admin.changes import ReloadResult
-from balancer.client.kv import modified_at, put
+from balancer.cluster.store.responses import KeyValue
 from balancer.config.model import Config
-from balancer.credentials.cluster_token import ClusterToken, Purpose, SealError
-from balancer.disk.saved_json import UnreadableJsonError, decode
+from balancer.disk.saved_json import UnreadableJsonError
 from balancer.fleet.key_mirror import KeyMirror
-from balancer.fleet.link import ClusterLink, Reached
+from balancer.fleet.key_space import KeySpace
+from balancer.fleet.keys import NO_TOKENS, SEALED_SESSIONS, SESSIONS
+from balancer.fleet.link import Reached
+from balancer.fleet.protection import Keyring
 from balancer.fleet.saved.session_secret import SECRET, SessionSecret, is_needed
-from balancer.fleet.token_watch import TokenWatch
+from balancer.fleet.values import VERSION, Sessions
 
-KEY: Final = "/balancer/sessions"
-VERSION: Final = 1
+_PATH: Final = SESSIONS.at()
 EVERY: Final = 30.0
 """Seconds between two reads of the secret. The secret changes only if an operator deletes its key."""
 
 
-class _Value(msgspec.Struct, frozen=True, omit_defaults=True):
-    version: int
-    secret: str = ""
-    sealed: bytes = b""
-
-
 class SharedSessionSecret:
-    """Makes this balancer use the secret of the cluster. `run` runs until it is cancelled."""
+    """Makes this balancer use the secret of the cluster. `reapply` sends a new secret to the workers."""
 
-    def __init__(self, link: ClusterLink, token: TokenWatch | None = None) -> None:
-        self._token = token or TokenWatch()
-        self._link = link
-        self._own: SessionSecret | None = None
-        self._reapply: Callable[[], Awaitable[ReloadResult]] | None = None
+    def __init__(self, keys: KeySpace, own: SessionSecret, reapply: Callable[[], Awaitable[ReloadResult]]) -> None:
+        self._keys = keys
+        self._token = keys.token
+        self._own = own
+        self._reapply = reapply
         self._needed = asyncio.Event()
         self._in_use = True  # False if the workers do not have the secret of the cluster yet
-        # This mirror has only one key, which is the prefix itself. So the name of this key is empty.
-        self._shared = KeyMirror(KEY, "sessions", str, lambda _, value: _secret_of(value, self._token.current))
-
-    def connect(self, own: SessionSecret, reapply: Callable[[], Awaitable[ReloadResult]]) -> None:
-        """Set the secret of this balancer, and the function that sends a new secret to the workers."""
-        self._own, self._reapply = own, reapply
+        self._shared = KeyMirror(keys.link, SESSIONS, "sessions", self._secret_in)  # it logs an invalid value once
 
     def configure(self, config: Config) -> None:
         """Note whether `config` needs a secret. A secret is stored in the cluster as soon as one balancer needs it."""
@@ -62,7 +50,7 @@ class SharedSessionSecret:
 
     async def run(self) -> None:
         """Compare the secret of this balancer with the secret in the cluster again and again, until cancelled."""
-        await self._link.keep("sessions", self._follow)
+        await self._keys.link.keep("sessions", self._follow)
 
     async def _follow(self, reached: Reached) -> None:
         while True:
@@ -76,69 +64,34 @@ class SharedSessionSecret:
 
         Returns False if another balancer has written its secret at the same time.
         """
-        secret, reapply = self._own, self._reapply
-        assert secret is not None, "connect comes first"
-        assert reapply is not None
-        own = secret.text.split("\n")
-        found = await self._link.client.get(KEY)
-        token = self._token.current
+        own = self._own.text.split("\n")[0]
+        found, token = await self._keys.read(SESSIONS), self._token.current
         if self._token.path is not None and token is None:
             return True
-        if found is None or (token is not None and _is_plain(found.value)):
-            self._shared.put(KEY.encode(), None)
-            return await self._write(own[0], token, 0 if found is None else found.mod_revision)
-        self._shared.put(KEY.encode(), found.value)
+        stored = SESSIONS.value_in(found)
+        if found is None or (token is not None and stored is not None and not stored.sealed):
+            self._shared.put("", None)
+            value = Sessions(VERSION, own)
+            if token is not None:
+                value = Sessions(VERSION, sealed=SEALED_SESSIONS.seal(_PATH, own.encode(), Keyring(token=token)))
+            return await self._keys.write(SESSIONS.put("", value), unchanged={_PATH: found}, ring=NO_TOKENS) is not None
+        self._shared.put("", found)
         shared = self._shared.values.get("")
         if shared is None:
             return True
-        if shared != own[0]:
-            secret.use(f"{shared}\n{own[0]}")
+        if shared != own:
+            self._own.use(f"{shared}\n{own}")
             self._in_use = False
         if not self._in_use:
             # This can fail, for example if a worker has just died. The next check then tries again.
-            self._in_use = (await reapply()).ok
+            self._in_use = (await self._reapply()).ok
         return True
 
-    async def seal_again(self) -> int:
-        """Encrypt the secret again if it has the second token. Returns the number of such values."""
-        found = await self._link.client.get(KEY)
-        token = self._token.current
-        if found is None or token is None:
-            return 0
-        try:
-            secret, is_stale = token.unseal(Purpose.SESSIONS, KEY, decode(found.value, _Value, VERSION).sealed)
-        except UnreadableJsonError, SealError:  # `_look` handles these
-            return 0
-        if is_stale:
-            await self._write(secret.decode(), token, found.mod_revision)
-        return int(is_stale)
-
-    async def _write(self, secret: str, token: ClusterToken | None, revision: int) -> bool:
-        if token is None:
-            value = _Value(VERSION, secret)
-        else:
-            value = _Value(VERSION, sealed=token.seal(Purpose.SESSIONS, KEY, secret.encode()))
-        answer = await self._link.client.txn([modified_at(KEY, revision)], then=[put(KEY, msgspec.json.encode(value))])
-        return answer.succeeded
-
-
-def _is_plain(value: bytes) -> bool:
-    try:
-        return not decode(value, _Value, VERSION).sealed
-    except UnreadableJsonError:
-        return False
-
-
-def _secret_of(value: bytes, token: ClusterToken | None) -> str:
-    stored = decode(value, _Value, VERSION)
-    secret = stored.secret
-    if token is not None:
-        try:
-            secret = token.unseal(Purpose.SESSIONS, KEY, stored.sealed).value.decode()
-        except SealError as error:
-            raise UnreadableJsonError(str(error)) from None
-    elif stored.sealed:
-        raise UnreadableJsonError("it is encrypted with a cluster token, and this balancer has none")
-    if not SECRET.fullmatch(secret):
-        raise UnreadableJsonError("a secret has 32 to 200 letters and digits")
-    return secret
+    def _secret_in(self, found: KeyValue) -> str:
+        stored, token = SESSIONS.decode(found), self._token.current
+        secret = stored.secret
+        if token is not None or stored.sealed:
+            secret = SEALED_SESSIONS.unseal(_PATH, stored.sealed, Keyring(token=token)).value.decode()
+        if not SECRET.fullmatch(secret):
+            raise UnreadableJsonError("a secret has 32 to 200 letters and digits")
+        return secret

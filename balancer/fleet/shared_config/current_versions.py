@@ -4,24 +4,25 @@ Invariant: a key that is missing, unsigned or damaged changes no version in use.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from typing import Final
 
 from balancer.admin.tokens import Tokens
 from balancer.clock import monotonic
 from balancer.config.reading.shared_parts import SECRETS
 from balancer.disk.saved_json import UnreadableJsonError
-from balancer.fleet.link import ClusterLink, Reached
+from balancer.fleet.key_space import LOOK_EVERY, KeySpace
+from balancer.fleet.keys import SHARED, VERSIONS
+from balancer.fleet.link import Reached
 from balancer.fleet.saved.saved_shared import Copy
 from balancer.fleet.shared_config.stored_secrets import StoredSecrets
-from balancer.fleet.shared_config.stored_versions import NAMES_MAX, PREFIX, Snapshot, StoredVersions, history_in
-from balancer.fleet.token_watch import TokenWatch
+from balancer.fleet.shared_config.stored_versions import Snapshot, StoredVersions
+from balancer.fleet.values import History
 
 PART: Final = "shared configurations"
 NO_VERSION: Final = "the cluster has no version of it"
 NO_TOKEN: Final = "secrets need the cluster token; set `token_file` in `coordination`, and run `balancer upgrade`"
 _READ_WITHIN: Final = 3.0  # seconds
-_LOOK_EVERY: Final = 0.05
 
 
 class CurrentVersions:
@@ -31,40 +32,31 @@ class CurrentVersions:
     """
 
     def __init__(
-        self,
-        link: ClusterLink,
-        saved: Mapping[str, Copy],
-        *,
-        tokens: Callable[[], Awaitable[Tokens]],
-        cluster_token: TokenWatch,
-        included: Callable[[], Collection[str]],
-        changed: Callable[[], None],
+        self, keys: KeySpace, saved: Mapping[str, Copy], included: Callable[[], Collection[str]], changed: asyncio.Event
     ) -> None:
         self.copies = dict(saved)
         self.complaints: dict[str, str] = {}
         self.seen = Snapshot(0, {}, 0)
         self.seen_at = 0.0
-        self._link = link
-        self._stored = StoredVersions(link.client)
-        self._tokens = tokens
+        self._keys = keys
+        self._link = keys.link
         self._verified_with = Tokens()  # those of the last reading
-        self._cluster_token = cluster_token
         self._included = included
         self._changed = changed
         self._outdated = asyncio.Event()
 
     @property
     def has_cluster_token(self) -> bool:
-        return self._cluster_token.current is not None
+        return self._keys.token.current is not None
 
-    def store_of(self, name: str, signer: str | None = None) -> StoredVersions:
-        """`signer` signs the push. Raises UnreadableJsonError for the secrets, if there is no cluster token."""
-        token, known = self._cluster_token.current, self.copies.get(SECRETS)
+    async def store_of(self, name: str) -> StoredVersions:
+        """Raises UnreadableJsonError for the secrets, if there is no cluster token."""
+        ring, known = await self._keys.keyring(), self.copies.get(SECRETS)
         if name != SECRETS:
-            return StoredVersions(self._link.client, token, is_plain=self._cluster_token.is_admin_token(signer))
-        if token is None:
-            raise UnreadableJsonError(self._cluster_token.problem or NO_TOKEN)
-        return StoredSecrets(self._link.client, token, "" if known is None else known.text)
+            return StoredVersions(self._keys, ring)
+        if ring.token is None:
+            raise UnreadableJsonError(self._keys.token.problem or NO_TOKEN)
+        return StoredSecrets(self._keys, ring, "" if known is None else known.text)
 
     def read_again(self) -> None:
         self._outdated.set()
@@ -74,11 +66,11 @@ class CurrentVersions:
         asked_at = monotonic()
         self.read_again()
         while self.seen_at < asked_at and monotonic() < asked_at + _READ_WITHIN:
-            await asyncio.sleep(_LOOK_EVERY)
+            await asyncio.sleep(LOOK_EVERY)
         return self.seen_at >= asked_at
 
     async def notice_new_token(self) -> None:
-        if await self._tokens() != self._verified_with:
+        if await self._keys.signers() != self._verified_with:
             self.read_again()
 
     def complaint(self, name: str) -> str:
@@ -92,7 +84,7 @@ class CurrentVersions:
             self.read_again()
 
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._link.keep_following(f"changes of {PART}", PREFIX, read=outdate, apply=outdate))
+            tasks.create_task(self._link.keep_following(f"changes of {PART}", SHARED, read=outdate, apply=outdate))
             await self._outdated.wait()
             tasks.create_task(self._link.keep(PART, self._keep_reading))
 
@@ -101,18 +93,19 @@ class CurrentVersions:
             self._outdated.clear()
             await self._read()
             reached()
-            self._changed()
+            self._changed.set()
             await self._outdated.wait()
 
     async def _read(self) -> None:
         began = monotonic()
-        snapshot = await self._stored.snapshot()
-        self._verified_with = await self._tokens()
+        ring = await self._keys.keyring()
+        stored, self._verified_with = StoredVersions(self._keys, ring), ring.signers
+        snapshot = await stored.snapshot()
         copies: dict[str, Copy] = {}
         complaints: dict[str, str] = {}
         for name in dict.fromkeys((SECRETS, *self._included(), *sorted(snapshot.histories))):
             try:
-                copy = await self._verified(name, snapshot)
+                copy = await self._copy(name, stored.history_in(snapshot.histories.get(name)), snapshot.revision)
                 complaint = "" if copy else NO_VERSION
             except UnreadableJsonError as error:
                 copy, complaint = None, f"the cluster's version is ignored, because {error}"
@@ -120,15 +113,15 @@ class CurrentVersions:
                 copies[name] = known
             if complaint and (known or name in self._included() or (name == SECRETS and complaint != NO_VERSION)):
                 complaints[name] = complaint
-            if len(copies.keys() - {SECRETS}) == NAMES_MAX:
+            if len(copies.keys() - {SECRETS}) == VERSIONS.most:
                 break
         self.copies, self.complaints, self.seen, self.seen_at = copies, complaints, snapshot, began
 
-    async def _verified(self, name: str, snapshot: Snapshot) -> Copy | None:
-        history = history_in(snapshot.histories.get(name), self._verified_with)
+    async def _copy(self, name: str, history: History | None, revision: int) -> Copy | None:
         if history is None:
             return None
         known = self.copies.get(name)
         if known is not None and known.history[-1].digest == history[-1].digest:
             return Copy(history, known.text)
-        return Copy(history, await self.store_of(name).text(name, history[-1], snapshot.revision))
+        stored = await self.store_of(name)
+        return Copy(history, await stored.text(name, history[-1], revision))

@@ -9,36 +9,25 @@ Invariant: only a current version is saved, and an included one only while it is
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
-from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
-from balancer.admin.changes import RefusedChangeError, ReloadResult
 from balancer.admin.problems import kinds
 from balancer.admin.problems.kinds import Problem
-from balancer.admin.tokens import Tokens
 from balancer.backoff import Backoff
 from balancer.clock import monotonic
 from balancer.config.model.config import SCHEME
 from balancer.config.reading.files import Texts
 from balancer.config.reading.shared_parts import SECRETS, awaited_in, shared_in, title_of, with_shared_of
 from balancer.credentials.cluster_token import ClusterToken
-from balancer.daemon.admin.operator import Operator
-from balancer.daemon.deployments.cluster_deployments import ClusterDeployments
-from balancer.daemon.loading.loader_messages import Sources
-from balancer.daemon.reloading.lost_pools import LostPools
-from balancer.daemon.reloading.reload import Reloader
-from balancer.daemon.saved_state.applied_decisions import AppliedDecisions, Edit
-from balancer.daemon.saved_state.saved_file import REMEDY
-from balancer.daemon.saved_state.state_folder import save_shared
-from balancer.fleet.link import ClusterLink
+from balancer.fleet.host import Decisions, Host, Wanted
+from balancer.fleet.key_space import KeySpace
 from balancer.fleet.saved import saved_shared
 from balancer.fleet.saved.saved_shared import Copies, Copy
 from balancer.fleet.shared_config.current_versions import NO_VERSION, CurrentVersions
 from balancer.fleet.shared_config.orders import Order, Verdict, shortened
-from balancer.fleet.token_watch import TokenWatch
 from balancer.telemetry import events, metrics
 from balancer.telemetry.aggregate import Aggregate
 from balancer.telemetry.logs import get_logger
@@ -69,46 +58,27 @@ class _Trial:
     confirmed_at: float = 0.0
 
 
-class Follower:
-    """`saved` is what the start has found in `directory`. After an upgrade, `is_fresh_start` is False."""
+class Start(NamedTuple):
+    """What the start has found in the state directory, and what it has loaded. An upgrade is not `fresh`."""
 
-    def __init__(
-        self,
-        link: ClusterLink,
-        saved: Copies,
-        directory: Path,
-        *,
-        reloader: Reloader,
-        operator: Operator,
-        live: AppliedDecisions,
-        deployments: ClusterDeployments,
-        lost_pools: LostPools,
-        tokens: Callable[[], Awaitable[Tokens]],
-        cluster_token: TokenWatch,
-        counted: Aggregate,
-        is_fresh_start: bool,
-    ) -> None:
+    saved: Copies
+    texts: Texts
+    is_fresh: bool
+
+
+class Follower:
+    def __init__(self, keys: KeySpace, host: Host, live: Decisions, start: Start, counted: Aggregate) -> None:
+        saved = start.saved
         self._due = asyncio.Event()
-        self.current = CurrentVersions(
-            link,
-            saved.by_name,
-            tokens=tokens,
-            cluster_token=cluster_token,
-            included=lambda: self.in_use,
-            changed=self._due.set,
-        )
+        self.current = CurrentVersions(keys, saved.by_name, lambda: self.in_use, self._due)
         self.settled_revision = 0  # this balancer has acted on all changes up to this revision
-        self._reloader = reloader
-        self._operator = operator
+        self._host = host
         self._live = live
         self.replacements = live.replacements
-        self._deployments = deployments
-        self._lost_pools = lost_pools
         self._counted = counted
-        self._directory = directory
         self._good = dict(saved.by_name)
         self._is_saved = not saved.by_name  # a first save repairs the owner of the file
-        self._cluster_token = cluster_token
+        self._cluster_token = keys.token
         self._sealed = saved.sealed  # kept while the secrets are unknown, because the right token may return
         self._sealed_with: ClusterToken | None = None
         self._save_problem = ""
@@ -119,17 +89,17 @@ class Follower:
         self._backoff = Backoff(_RETRY_FIRST, _RETRY_MAX)
         self._retry_at = 0.0
         self._shown: dict[str, int] = {}
-        self._patient_until = monotonic() + START_PATIENCE if is_fresh_start else 0.0
+        self._patient_until = monotonic() + START_PATIENCE if start.is_fresh else 0.0
         # A supervisor that replaces a crashed one has its texts, which may be newer than the saved ones.
         self._unconfirmed_until = monotonic() + UNCONFIRMED_MAX
-        if self._uses_unsaved_text():
+        if self._has_unsaved_text(shared_in(start.texts)):
             live.begin_trial()
 
     # ---- what other parts read
 
     @property
     def in_use(self) -> dict[str, bytes | None]:
-        return shared_in(self._reloader.texts)
+        return shared_in(self._host.texts())
 
     def wanted(self) -> dict[str, bytes]:
         """Return the texts for a reload."""
@@ -147,7 +117,7 @@ class Follower:
         return {name: 0 if text is None else good.get(name, 0) for name, text in self.in_use.items()}
 
     def why_not_ready(self) -> str | None:
-        if awaited := awaited_in(self._reloader.texts):
+        if awaited := awaited_in(self._host.texts()):
             return f"it has no version of {SCHEME}{awaited[0]} yet"
         if self.in_use and not self.settled_revision and monotonic() < self._patient_until:
             return "it asks the cluster for a newer shared configuration"
@@ -156,7 +126,7 @@ class Follower:
     def problems(self) -> list[Problem]:
         found = []
         for name, number in self.numbers().items():
-            texts = self._reloader.texts
+            texts = self._host.texts()
             state = f"version {number} of {title_of(name)} is in use"
             missing = (*texts.missing_secrets, *texts.missing_side_secrets) if name == SECRETS else ()
             awaited = ", ".join(SCHEME + each for each in missing) or title_of(name)
@@ -196,7 +166,7 @@ class Follower:
         is_stored = copy is not None and any(version.digest == order.digest for version in copy.history)
         pushed = "" if is_stored else order.name
         shared = {order.name: text.encode()}
-        result = await self._reload(lambda: Sources(self.wanted() | shared, pushed=pushed), dry_run=True)
+        result = await self._host.reload(lambda: Wanted(self.wanted() | shared, pushed=pushed), dry_run=True)
         if not result.ok:
             # Each problem needs an edit, such as a line with `was:`, so all that fit are listed.
             return Verdict(problems=shortened(result.problems, len(result.problems)))
@@ -205,29 +175,25 @@ class Follower:
     async def try_out(self, order: Order, text: str) -> Verdict:
         async with self._one_at_a_time:
             await self._end_trial()  # that of an earlier push, whose end we have not seen yet
-            await self._deployments.until_caught_up()
-            baseline = self._lost_pools.baseline(self._reloader.generation)
-            trial = self._trial = _Trial(order, text.encode(), monotonic(), self._reloader.texts)
+            await self._host.until_caught_up()
+            trial = self._trial = _Trial(order, text.encode(), monotonic(), self._host.texts())
             self._live.begin_trial()
             self._due.set()
-            result = await self._reload(partial(self._trial_sources, trial))
-            trial.after = self._reloader.texts
-            problems: Sequence[str] = result.problems
-            unusable: list[str] = []
-            if result.ok:
-                problems, unusable = await self._lost_pools.since(baseline, self._reloader.generation)
-                if order.force:
-                    unusable += problems
-                    problems = ()
+            tried = await self._host.try_reload(partial(self._trial_sources, trial))
+            trial.after = tried.texts
+            problems: Sequence[str] = tried.lost if tried.result.ok else tried.result.problems
+            unusable = tried.unusable
+            if tried.result.ok and order.force:
+                problems, unusable = (), [*unusable, *problems]
             trial.confirmed_at = monotonic()  # nothing has looked at the cluster meanwhile
             if problems:
                 await self._end_trial()
             used = [name for name in order.secrets if name in trial.after.named_secrets]
             return Verdict(problems=shortened(problems), warnings=shortened(unusable), used_secrets=used)
 
-    def _trial_sources(self, trial: _Trial) -> Sources:
-        trial.before = self._reloader.texts  # a reload may have ended while the trial waited for its turn
-        return Sources(self.wanted())
+    def _trial_sources(self, trial: _Trial) -> Wanted:
+        trial.before = self._host.texts()  # a reload may have ended while the trial waited for its turn
+        return Wanted(self.wanted())
 
     def verdict_on_current(self, name: str) -> Verdict:
         """Call this when `settled_revision` has passed the end of a push."""
@@ -270,7 +236,7 @@ class Follower:
         if seen.revision or monotonic() > self._unconfirmed_until:
             await self._catch_up()
         await self._save()
-        if self._trial is None and not self._uses_unsaved_text():
+        if self._trial is None and not self._has_unsaved_text(self.in_use):
             self._live.end_trial()
         self._show()
         self.settled_revision = seen.revision
@@ -280,43 +246,35 @@ class Follower:
         if trial is None or self.wanted().get(trial.order.name) == trial.text:
             return
         log.warning(events.SHARED_CONFIG_ROLLED_BACK, name=trial.order.name)
-        await self._reload(partial(self._rollback_sources, trial), edit=self._live.without_trial)
+        await self._host.reload(partial(self._rollback_sources, trial), ends_trial=True)
 
-    def _rollback_sources(self, trial: _Trial) -> Sources:
+    def _rollback_sources(self, trial: _Trial) -> Wanted:
         # The trial has also read the local files, which may have changed and may not fit the old version.
         # A reload since then has read them on purpose, even if it has found equal texts.
         # No file is read now, because one that has broken since would make the rollback fail.
-        in_use = self._reloader.texts
+        in_use = self._host.texts()
         if in_use is trial.after:
-            return Sources(texts=trial.before)
-        return Sources(texts=with_shared_of(in_use, trial.before, trial.order.name))
+            return Wanted(texts=trial.before)
+        return Wanted(texts=with_shared_of(in_use, trial.before, trial.order.name))
 
     async def _catch_up(self) -> None:
         behind = self._behind()
         if behind and (behind != self._refused or monotonic() >= self._retry_at):
             if behind != self._refused:
                 self._backoff.reset()
-            await self._deployments.until_caught_up()
-            self._refusal = (await self._reload(edit=self._live.without_trial)).problems
+            await self._host.until_caught_up()
+            self._refusal = (await self._host.reload(None, ends_trial=True)).problems
             self._retry_at = monotonic() + self._backoff.next_pause()
         self._refused = {name: text for name, text in self._behind().items() if behind.get(name) == text}
 
-    def _uses_unsaved_text(self) -> bool:
+    def _has_unsaved_text(self, in_use: Mapping[str, bytes | None]) -> bool:
         """Whether a restart would begin with another text."""
         good = {name: copy.text.encode() for name, copy in self._good.items()}
-        return any(text != good.get(name) for name, text in self.in_use.items())
+        return any(text != good.get(name) for name, text in in_use.items())
 
     def _behind(self) -> dict[str, bytes]:
         wanted = self.wanted()
         return {name: wanted[name] for name, text in self.in_use.items() if wanted.get(name, text) != text}
-
-    async def _reload(
-        self, sources: Callable[[], Sources] | None = None, *, dry_run: bool = False, edit: Edit | None = None
-    ) -> ReloadResult:
-        try:
-            return await self._operator.reload(dry_run=dry_run, discard_live=False, sources=sources, edit=edit)
-        except RefusedChangeError as error:
-            return ReloadResult(False, 0, problems=[str(error)])
 
     async def _save(self) -> None:
         good = _good_copies(self.current.copies, self.in_use, self._good)
@@ -330,15 +288,8 @@ class Follower:
         if good == self._good and self._is_saved:
             return
         self._good, self._is_saved = good, False
-        try:
-            await asyncio.to_thread(save_shared, self._directory, saved_shared.encoded(good, self._sealed))
-        except OSError as error:
-            problem = f"{self._directory}: {error.strerror}"
-            if problem != self._save_problem:
-                log.warning(events.STATE_NOT_SAVED, path=str(self._directory), error=error.strerror, remedy=REMEDY)
-            self._save_problem = problem
-        else:
-            self._is_saved, self._save_problem = True, ""
+        self._save_problem = await self._host.save_shared(saved_shared.encoded(good, self._sealed))
+        self._is_saved = not self._save_problem
 
     def _show(self) -> None:
         numbers = self.numbers()

@@ -5,28 +5,23 @@ through keys of the cluster.
 """
 
 import base64
-import hashlib
-import hmac
-import os
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final, Literal
 
 import msgspec
 
-from balancer.credentials.cluster_token import ClusterToken, Purpose, SealError
+from balancer.fleet.protection import Keyring
 
 _LINES_MAX: Final = 20
 _TEXT_MAX: Final = 40_000  # characters of one list; a verdict must fit into a key
-_NONCE: Final = 16  # bytes
-_VERDICT: Final = "verdict"
 
 
 class Order(msgspec.Struct, frozen=True):
     """`check` is a dry run, and `try` a reload that lasts as long as the push. `settle` waits for the current version.
 
     `revision` identifies the push. For `settle`, it is a revision after the end of the push. `secrets` are the names
-    that the push puts.
+    that the push puts. `reads_aes` is missing in the orders of release 0.10.
     """
 
     action: Literal["check", "try", "settle"]
@@ -35,6 +30,7 @@ class Order(msgspec.Struct, frozen=True):
     digest: str = ""
     force: bool = False
     secrets: tuple[str, ...] = ()
+    reads_aes: bool = False
 
 
 class Verdict(msgspec.Struct, frozen=True, kw_only=True):
@@ -62,28 +58,13 @@ def shortened(lines: Sequence[str], lines_max: int = _LINES_MAX) -> list[str]:
     return first if len(first) == len(lines) else [*first, f"and {len(lines) - len(first):,} more"]
 
 
-def seal(verdict: Verdict, token: ClusterToken | str) -> str:
-    """`token` is the cluster token, or else the admin token."""
-    if isinstance(token, ClusterToken):
-        return base64.b64encode(token.seal(Purpose.SHARED, _VERDICT, msgspec.json.encode(verdict))).decode()
-    nonce = os.urandom(_NONCE)
-    return base64.b64encode(nonce + _with_key_stream(msgspec.json.encode(verdict), token, nonce)).decode()
+def seal(verdict: Verdict, order: Order, ring: Keyring) -> str:
+    return base64.b64encode(ring.seal_verdict(msgspec.json.encode(verdict), reads_aes=order.reads_aes)).decode()
 
 
-def unseal(sealed: str, tokens: Sequence[str], cluster_token: ClusterToken | None) -> Verdict:
+def unseal(sealed: str, ring: Keyring) -> Verdict:
     """The relay has verified the signature of `sealed`."""
-    data = base64.b64decode(sealed)
-    if cluster_token is not None:
-        with suppress(SealError):
-            return msgspec.json.decode(cluster_token.unseal(Purpose.SHARED, _VERDICT, data).value, type=Verdict)
-    for token in tokens:
+    for reading in ring.readings_of_verdict(base64.b64decode(sealed)):
         with suppress(msgspec.DecodeError, UnicodeDecodeError):
-            return msgspec.json.decode(_with_key_stream(data[_NONCE:], token, data[:_NONCE]), type=Verdict)
+            return msgspec.json.decode(reading, type=Verdict)
     return Verdict(problems=["the admin token has changed during the push"])
-
-
-def _with_key_stream(data: bytes, token: str, nonce: bytes) -> bytes:
-    """Encrypt or decrypt with SHAKE-256 as the stream cipher. AES would cost the supervisor a library of 18 MB."""
-    key = hmac.digest(token.encode(), b"verdict " + nonce, "sha256")
-    stream = hashlib.shake_256(key).digest(len(data))
-    return (int.from_bytes(data) ^ int.from_bytes(stream)).to_bytes(len(data))

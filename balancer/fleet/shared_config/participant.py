@@ -7,41 +7,35 @@ Invariant: an order runs only once, and only while its push is running.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable
 from typing import Final
 
 import msgspec
 
 from balancer.admin.deployments import Relayed
-from balancer.admin.tokens import Tokens
 from balancer.cluster.store.errors import CoordinationError
 from balancer.disk.saved_json import UnreadableJsonError
+from balancer.fleet.key_space import LOOK_EVERY, KeySpace
 from balancer.fleet.shared_config.follower import Follower
 from balancer.fleet.shared_config.orders import Order, Verdict, seal
-from balancer.fleet.token_watch import TokenWatch
 from balancer.transport.scheduling.containment import contained
 
 _ANSWER_WITHIN: Final = 2.0  # seconds
-_LOOK_EVERY: Final = 0.05
 
 
 class Participant:
-    def __init__(self, follower: Follower, tokens: Callable[[], Awaitable[Tokens]], cluster_token: TokenWatch) -> None:
-        self._cluster_token = cluster_token
+    def __init__(self, keys: KeySpace, follower: Follower) -> None:
+        self._keys = keys
         self._follower = follower
-        self._tokens = tokens
         self._latest: tuple[Order, asyncio.Task[Verdict]] | None = None
         self._running: set[asyncio.Task[Verdict]] = set()
 
-    async def obey(self, order: str) -> Relayed:
+    async def obey(self, text: str) -> Relayed:
         """Answer another balancer."""
         try:
-            verdict = await self.verdict(msgspec.json.decode(order, type=Order))
+            order = msgspec.json.decode(text, type=Order)
         except msgspec.DecodeError as error:
             return Relayed(400, str(error), "bad_body")
-        signer = (await self._tokens()).full or ""
-        token = None if self._cluster_token.is_admin_token(signer) else self._cluster_token.current
-        return Relayed(200, seal(verdict, token or signer))
+        return Relayed(200, seal(await self.verdict(order), order, await self._keys.keyring()))
 
     async def verdict(self, order: Order) -> Verdict:
         if order.name not in self._follower.in_use:
@@ -67,7 +61,8 @@ class Participant:
         if current.has_cluster_token and order.action == "check":  # the push may need a secret of a moment ago
             await current.refresh()
         try:
-            text = await current.store_of(order.name).text_of_push(order.revision, order.digest)
+            stored = await current.store_of(order.name)
+            text = await stored.text_of_push(order.revision, order.digest)
         except (CoordinationError, UnreadableJsonError) as error:
             return Verdict(problems=[str(error)])
         with contained("shared configurations"):
@@ -78,8 +73,8 @@ class Participant:
 
     async def _settled(self, order: Order) -> Verdict:
         self._follower.current.read_again()
-        for _ in range(round(_ANSWER_WITHIN / _LOOK_EVERY)):
+        for _ in range(round(_ANSWER_WITHIN / LOOK_EVERY)):
             if self._follower.settled_revision >= order.revision:
                 return self._follower.verdict_on_current(order.name)
-            await asyncio.sleep(_LOOK_EVERY)
+            await asyncio.sleep(LOOK_EVERY)
         return Verdict(is_pending=True)

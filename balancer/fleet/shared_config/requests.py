@@ -1,8 +1,6 @@
 """The paths of the admin API for `balancer config` and `balancer secret`. They show versions, and run pushes."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
-from functools import partial
 from typing import Final
 from urllib.parse import parse_qsl
 
@@ -27,25 +25,24 @@ from balancer.admin.shared_config import (
     without_base,
 )
 from balancer.admin.status import time_text
-from balancer.admin.tokens import Tokens
 from balancer.clock import monotonic, wall
 from balancer.cluster.store.errors import CoordinationError
 from balancer.config.model.config import NAME, NAME_RULE
 from balancer.config.reading.shared_parts import SECRETS
 from balancer.config.schema.scalars import shown
 from balancer.disk.saved_json import UnreadableJsonError
-from balancer.fleet.order_relay import SHARED_CONFIG
-from balancer.fleet.parts import ClusterParts
-from balancer.fleet.presence.reports import NOT_REPORTED
+from balancer.fleet.key_space import KeySpace
+from balancer.fleet.order_relay import SHARED_CONFIG, OrderRelay
+from balancer.fleet.presence.reports import NOT_REPORTED, Reports
+from balancer.fleet.presence.roster import Roster
+from balancer.fleet.presence.survey import Survey
 from balancer.fleet.shared_config import secret_changes
 from balancer.fleet.shared_config.current_versions import NO_VERSION
 from balancer.fleet.shared_config.follower import Follower
 from balancer.fleet.shared_config.orders import Order, Verdict, unseal
 from balancer.fleet.shared_config.participant import Participant
 from balancer.fleet.shared_config.rollout import Balancers, Rollout
-from balancer.fleet.shared_config.stored_secrets import seal_again
-from balancer.fleet.shared_config.stored_versions import HISTORIES, StoredVersions
-from balancer.fleet.shared_config.text_renewal import TextRenewal
+from balancer.fleet.token_rotation import TokenRotation
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 from balancer.transport.api.http_server import Request, Response
@@ -62,27 +59,29 @@ _NO_CLUSTER: Final = "this balancer does not reach its cluster; see `balancer cl
 class SharedConfigRequests:
     """Answers `balancer config`, and the orders of pushes at other balancers. `run` also runs the `follower`."""
 
-    def __init__(self, cluster: ClusterParts, follower: Follower, tokens: Callable[[], Awaitable[Tokens]]) -> None:
+    def __init__(
+        self,
+        keys: KeySpace,
+        follower: Follower,
+        relay: OrderRelay,
+        *,
+        reports: Reports,
+        roster: Roster,
+        survey: Survey,
+        rotation: TokenRotation,
+    ) -> None:
         self.follower = follower
-        self._link = cluster.link
-        self._relay = cluster.orders
-        self._nodes = cluster.nodes
-        self._reports = cluster.reports
-        self._tokens = tokens
-        self._cluster_token = cluster.token
-        self._rotation = cluster.rotation
-        self._stored = StoredVersions(cluster.link.client)
-        self._participant = Participant(follower, tokens, cluster.token)
-        # In this order, because a balancer that has only the new token reads a value when its signature changes.
-        cluster.rotation.renewals.append(TextRenewal(cluster.link.client, cluster.token, tokens).renew)
-        cluster.rotation.renewals.append(partial(seal_again, cluster.link.client, cluster.token))
-        cluster.rotation.renewals.append(self._sign_again)
-        self._relay.obey_pushes = self._participant.obey
+        self.participant = Participant(keys, follower)
+        self._keys = keys
+        self._relay = relay
+        self._nodes = keys.nodes
+        self._reports = reports
+        self._rotation = rotation
         self._balancers = Balancers(
-            running=lambda: cluster.nodes.running,
-            reports=cluster.reports.of_live,
-            missing=cluster.roster.missing,
-            unreached=cluster.survey.listening_without_balancer,
+            running=lambda: keys.nodes.running,
+            reports=reports.of_live,
+            missing=roster.missing,
+            unreached=survey.listening_without_balancer,
             ask=self._ask,
         )
         self._rollouts: dict[str, Rollout] = {}
@@ -98,7 +97,7 @@ class SharedConfigRequests:
         try:
             await keep_all_running(works)
         finally:
-            self._participant.close()
+            self.participant.close()
             if self._task is not None:
                 self._task.cancel()
 
@@ -120,7 +119,7 @@ class SharedConfigRequests:
             reason = reason if is_fresh else "the cluster does not answer"
             raise BadRequestError(404, "not_found", f"no version of {shown(name)} is known; {reason}")
         complaint = current.complaint(name) if is_fresh else "the cluster does not answer"
-        note = complaint and f"this is what {self._link.name} has seen last; {complaint}"
+        note = complaint and f"this is what {self._keys.name} has seen last; {complaint}"
         shared = Shared(name=name, number=copy.number, text=copy.text, history=list(copy.history), note=note)
         shared = replace(shared, deployments=self.follower.replacements(with_local=True))
         if number in (0, copy.number):
@@ -130,7 +129,8 @@ class SharedConfigRequests:
             kept = f"{copy.history[0].number} to {copy.number}"
             raise BadRequestError(404, "not_found", f"{name} has no version {number}; its versions are {kept}")
         try:
-            return replace(shared, number=number, text=await current.store_of(name).text(name, version))
+            stored = await current.store_of(name)
+            return replace(shared, number=number, text=await stored.text(name, version))
         except CoordinationError as error:
             raise OutOfReachError(str(error)) from None
         except UnreadableJsonError as error:
@@ -153,7 +153,7 @@ class SharedConfigRequests:
         complaint = current.complaints.get(SECRETS) if is_fresh else "the cluster does not answer"
         known = current.copies.get(SECRETS)
         is_doubtful = complaint and (known is not None or complaint != NO_VERSION)
-        note = f"this is what {self._link.name} has seen last; {complaint}" if is_doubtful else ""
+        note = f"this is what {self._keys.name} has seen last; {complaint}" if is_doubtful else ""
         return json_response(SecretList(secrets=secret_changes.listed(known), note=note))
 
     async def _change_secrets(self, request: Request) -> Response:
@@ -163,13 +163,13 @@ class SharedConfigRequests:
         if not await current.refresh():
             raise OutOfReachError(_NO_CLUSTER)
         try:
-            stored = current.store_of(SECRETS)
+            stored = await current.store_of(SECRETS)
         except UnreadableJsonError as error:
             raise RefusedChangeError(str(error)) from None
         known = current.copies.get(SECRETS)
         complaint = current.complaints.get(SECRETS, NO_VERSION)
         if complaint != NO_VERSION and not change.force:
-            kept = f"the {len(secret_changes.listed(known))} that {self._link.name} has seen last"
+            kept = f"the {len(secret_changes.listed(known))} that {self._keys.name} has seen last"
             raise RefusedChangeError(f"{complaint}. With --force, all stored secrets are replaced by {kept}")
         if not change.force:
             secret_changes.check_certificates(known, change, wall())
@@ -178,18 +178,17 @@ class SharedConfigRequests:
         wanted = PushRequest(name=SECRETS, text=text, dry_run=change.dry_run, force=change.force)
         rollout = Rollout(
             wanted,
-            self._link.client,
+            stored,
             self._balancers,
             author=author,
             base=None
             if known is None and complaint != NO_VERSION
             else Base(0, known.history[-1].digest if known else ""),
             known=known,
-            stored=stored,
             decision=secret_changes.in_words(change),
             put_secrets=tuple(change.put),
         )
-        return self._start(rollout, wanted, await self._tokens())
+        return self._start(rollout, wanted)
 
     # ---- pushes
 
@@ -199,11 +198,9 @@ class SharedConfigRequests:
         base = Base(number) if number else base_in(wanted.text, wanted.name)
         wanted = replace(wanted, text=without_base(wanted.text))
         _validate(wanted)
-        tokens = await self._tokens()
-        if tokens.others:  # a balancer that has just started may not have compared the tokens yet
+        if (await self._keys.signers()).others:  # a balancer that has just started may not have compared the tokens yet
             self._rotation.agree()
-            tokens = await self._tokens()
-        if not tokens.full:
+        if not (await self._keys.signers()).full:
             raise RefusedChangeError(
                 "versions are signed; set `admin.token_file`, with one token at all balancers, or use a cluster token"
             )
@@ -213,33 +210,27 @@ class SharedConfigRequests:
         current = self.follower.current
         rollout = Rollout(
             wanted,
-            self._link.client,
+            await current.store_of(wanted.name),
             self._balancers,
             author=author,
             base=base,
             known=current.copies.get(wanted.name),
-            stored=current.store_of(wanted.name, tokens.full),
             deployments=self.follower.replacements(with_local=len(self._nodes.running) == 1),
         )
-        return self._start(rollout, wanted, tokens)
+        return self._start(rollout, wanted)
 
     def _author_of(self, request: Request, account: str = "") -> Author:
         stated = author_of(request)
-        return Author(stated.by or f"{account}@{self._link.name}".removeprefix("@"), stated.message)
+        return Author(stated.by or f"{account}@{self._keys.name}".removeprefix("@"), stated.message)
 
-    def _start(self, rollout: Rollout, wanted: PushRequest, tokens: Tokens) -> Response:
-        if self._link.name not in self._nodes.running:
+    def _start(self, rollout: Rollout, wanted: PushRequest) -> Response:
+        if self._keys.name not in self._nodes.running:
             raise OutOfReachError(_NO_CLUSTER)
         if self._task is not None and not self._task.done():
             raise RefusedChangeError(ANOTHER_PUSH)
         self._rollouts = dict([*self._rollouts.items(), (rollout.push.id, rollout)][-_PUSHES_KEPT:])
-        self._task = asyncio.create_task(_run(rollout, wanted, tokens))
+        self._task = asyncio.create_task(_run(rollout, wanted))
         return json_response(rollout.push)
-
-    async def _sign_again(self) -> int:
-        if (await self._stored.snapshot()).push:  # it would fail, and may still commit with the former key
-            return 1
-        return await self._rotation.sign_values(HISTORIES)
 
     async def _progress(self, request: Request) -> Response:
         return json_response(self._rollout_in(request).push)
@@ -259,7 +250,7 @@ class SharedConfigRequests:
     async def _ask(self, balancer: str, order: Order) -> Verdict | None:
         failures = 0
         deadline = monotonic() + _VERDICT_WITHIN
-        while balancer == self._link.name or balancer in self._nodes.running:
+        while balancer == self._keys.name or balancer in self._nodes.running:
             try:
                 verdict = await self._ask_once(balancer, order)
             except OutOfReachError as error:
@@ -274,11 +265,12 @@ class SharedConfigRequests:
         return None
 
     async def _ask_once(self, balancer: str, order: Order) -> Verdict:
-        if balancer == self._link.name:
-            return await self._participant.verdict(order)
-        answer = await self._relay.send(balancer, SHARED_CONFIG, msgspec.json.encode(order).decode(), is_patient=False)
+        if balancer == self._keys.name:
+            return await self.participant.verdict(order)
+        text = msgspec.json.encode(replace(order, reads_aes=True)).decode()
+        answer = await self._relay.send(balancer, SHARED_CONFIG, text, is_patient=False)
         if answer.status == 200:
-            return unseal(answer.body, (await self._tokens()).accepted, self._cluster_token.current)
+            return unseal(answer.body, await self._keys.keyring())
         report = self._reports.of_live().get(balancer)
         if report is not None and report.reason != NOT_REPORTED and not report.shared:
             return Verdict(includes=False)  # a machine that is only a member needs no token
@@ -301,11 +293,11 @@ def _validate(wanted: PushRequest) -> None:
         raise BadRequestError(413, "body_too_large", f"a text has at most {TEXT_MAX:,} bytes; use several names")
 
 
-async def _run(rollout: Rollout, wanted: PushRequest, tokens: Tokens) -> None:
+async def _run(rollout: Rollout, wanted: PushRequest) -> None:
     push = rollout.push
     try:
         with contained("shared configurations"):
-            await rollout.run(tokens)
+            await rollout.run()
     finally:
         if push.result == "running":
             push.result = "incomplete"

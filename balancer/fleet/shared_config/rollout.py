@@ -12,15 +12,12 @@ import secrets
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from functools import partial
 from itertools import accumulate
 from typing import Final
 
 from balancer.admin.authors import Author
 from balancer.admin.shared_config import ANOTHER_PUSH, Base, Conflict, Push, PushRequest, Replacement, Result, Version
 from balancer.admin.status import time_text
-from balancer.admin.tokens import Tokens
-from balancer.client.coordination import Coordination
 from balancer.clock import wall
 from balancer.cluster.store.errors import CoordinationError
 from balancer.cluster.store.responses import KeyValue
@@ -28,12 +25,13 @@ from balancer.config.model.config import SCHEME
 from balancer.config.reading.shared_parts import SECRETS, title_of
 from balancer.disk.saved_json import UnreadableJsonError
 from balancer.errors import BalancerError
-from balancer.fleet.presence.nodes import STALL_MAX
+from balancer.fleet.keys import PUSH, STALL_MAX, VERSIONS
 from balancer.fleet.presence.report import Report
-from balancer.fleet.saved.saved_shared import Copy, History
-from balancer.fleet.shared.history_keys import with_history
+from balancer.fleet.saved.saved_shared import Copy
+from balancer.fleet.shared.history_keys import history_put
 from balancer.fleet.shared_config.orders import Order, Verdict
-from balancer.fleet.shared_config.stored_versions import NAMES_MAX, StoredVersions, digest_of, history_in
+from balancer.fleet.shared_config.stored_versions import StoredVersions, digest_of
+from balancer.fleet.values import History
 
 _CLUSTER_WITHIN: Final = 10.0
 _SETTLED_WITHIN: Final = 60.0
@@ -67,13 +65,12 @@ class Rollout:
     def __init__(
         self,
         request: PushRequest,
-        client: Coordination,
+        stored: StoredVersions,
         balancers: Balancers,
         *,
         author: Author,
         base: Base | None,
         known: Copy | None,
-        stored: StoredVersions | None = None,
         decision: str = "",
         put_secrets: tuple[str, ...] = (),
         deployments: Mapping[str, Replacement] = {},
@@ -81,8 +78,7 @@ class Rollout:
         self.push = Push(id=secrets.token_hex(8))
         self.is_cancelled = False
         self._request = request
-        self._client = client
-        self._stored = stored or StoredVersions(client)
+        self._stored = stored
         self._decision = decision
         self._balancers = balancers
         self._author = author
@@ -97,9 +93,9 @@ class Rollout:
         self._used_secrets: set[str] = set()
         self._is_committing = False
 
-    async def run(self, tokens: Tokens) -> None:
+    async def run(self) -> None:
         try:
-            outcome = await self._under_lease(tokens)
+            outcome = await self._under_lease()
         except (_StoppedError, CoordinationError) as error:
             await self._end_without_version(str(error))
             return
@@ -119,21 +115,21 @@ class Rollout:
             text += f". No running balancer uses {', '.join(unused)}; {advice}"
         return text
 
-    async def _under_lease(self, tokens: Tokens) -> str:
-        lease = await self._client.lease(STALL_MAX).start(timeout=_CLUSTER_WITHIN)
+    async def _under_lease(self) -> str:
+        lease = await self._stored.client.lease(PUSH.lease).start(timeout=_CLUSTER_WITHIN)
         try:
             async with lease.while_held():
                 revision = await self._stored.begin_push(self._request.text, lease.id)
                 if not revision:
                     raise _StoppedError(ANOTHER_PUSH)
-                return await self._roll_out(revision, tokens)
+                return await self._roll_out(revision)
         finally:
             await lease.give_up()
 
-    async def _roll_out(self, revision: int, tokens: Tokens) -> str:
+    async def _roll_out(self, revision: int) -> str:
         request = self._request
         digest = digest_of(request.text)
-        previous, history = await self._read_history(tokens)
+        previous, history = await self._read_history()
         self._refuse_stale_base(history, digest)
         users = await self._check(Order("check", request.name, revision, digest))
         if request.dry_run:
@@ -142,17 +138,17 @@ class Rollout:
             self._stop_if_cancelled()
             await self._try_at(balancer, Order("try", request.name, revision, digest, request.force, self._put_secrets))
         self._stop_if_cancelled()
-        return await self._commit(digest, tokens, previous, history)
+        return await self._commit(digest, previous, history)
 
-    async def _read_history(self, tokens: Tokens) -> tuple[KeyValue | None, History]:
+    async def _read_history(self) -> tuple[KeyValue | None, History]:
         """The commit fails if the key has changed since this reading, so what is decided on it still holds then."""
         histories = (await self._stored.snapshot()).histories
         previous = histories.get(self._request.name)
-        if previous is None and not self._is_secrets and len(histories.keys() - {SECRETS}) >= NAMES_MAX:
-            raise _StoppedError(f"the cluster has {NAMES_MAX} shared configurations, which is the limit")
+        if previous is None and not self._is_secrets and len(histories.keys() - {SECRETS}) >= VERSIONS.most:
+            raise _StoppedError(f"the cluster has {VERSIONS.most} shared configurations, which is the limit")
         history = () if self._known is None else self._known.history
         with suppress(UnreadableJsonError):  # after a new token, this push signs the known history again
-            history = history_in(previous, tokens) or history
+            history = self._stored.history_in(previous) or history
         return previous, history
 
     def _refuse_stale_base(self, history: History, digest: str) -> None:
@@ -245,7 +241,7 @@ class Rollout:
         self._used_secrets.update(verdict.used_secrets)
         self._say(balancer, "reloaded")
 
-    async def _commit(self, digest: str, tokens: Tokens, previous: KeyValue | None, history: History) -> str:
+    async def _commit(self, digest: str, previous: KeyValue | None, history: History) -> str:
         request, author = self._request, self._author
         is_new = not history or history[-1].digest != digest
         if is_new:
@@ -261,11 +257,9 @@ class Rollout:
             history += (version,)
         action = f"rollback {request.name} {request.restores}" if request.restores else f"push {request.name}"
         what = f"{self._decision or f'config {action}'}: version {history[-1].number}"
-        commit = partial(
-            self._stored.commit, request.name, history, request.text, token=tokens.full or "", previous=previous
-        )
+        entry = [history_put(author, what)] if is_new else []
         self._is_committing = True
-        if not await (with_history(author, what, commit) if is_new else commit(())):
+        if not await self._stored.commit(request.name, history, request.text, *entry, previous=previous):
             self._is_committing = False
             raise _StoppedError("another client has written its key meanwhile")
         self.push.stored = history[-1]

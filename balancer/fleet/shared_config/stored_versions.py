@@ -1,38 +1,21 @@
-"""The keys of shared configurations.
-
-    /balancer/shared/history/NAME       signed (see `signed_keys`): the last versions, of which the newest is current
-    /balancer/shared/push               the text of the one running push, bound to its lease
-    /balancer/shared-texts/NAME/DIGEST  the text of a version
-
-With a cluster token, the texts are encrypted. A plain text is recognized by its digest.
+"""The keys of shared configurations: their signed versions, their texts, and the one running push.
 
 Invariant: a text is used only if its digest comes from a signed history or a signed order.
 """
 
 import hashlib
 from collections.abc import Sequence
-from contextlib import suppress
-from typing import Final, NamedTuple
-
-import msgspec
+from typing import Any, ClassVar, NamedTuple
 
 from balancer.admin.shared_config import KEPT, Version
-from balancer.admin.tokens import Tokens
-from balancer.client.coordination import Coordination
-from balancer.client.kv import Operation, delete, get_prefix, missing, put
+from balancer.client.kv import get_prefix
 from balancer.cluster.store.requests import RangeRequest
 from balancer.cluster.store.responses import KeyValue
-from balancer.credentials.cluster_token import ClusterToken, Purpose, SealError
 from balancer.disk.saved_json import UnreadableJsonError
-from balancer.fleet.saved.saved_shared import History
-from balancer.fleet.signed_keys import read_signed, write_signed
-
-PREFIX: Final = "/balancer/shared/"
-HISTORIES: Final = f"{PREFIX}history/"
-PUSH: Final = f"{PREFIX}push"
-TEXTS: Final = "/balancer/shared-texts/"
-NAMES_MAX: Final = 32  # each balancer keeps the current text of every name
-_ENDED: Final = "the push has ended"
+from balancer.fleet.key_space import KeySpace
+from balancer.fleet.keys import PUSH, TEXTS, VERSIONS, Key, Put
+from balancer.fleet.protection import Keyring
+from balancer.fleet.values import History, Versions
 
 
 class Snapshot(NamedTuple):
@@ -47,107 +30,65 @@ def digest_of(text: str) -> str:
     return hashlib.sha256(text.encode()).hexdigest()
 
 
-def history_in(stored: KeyValue | None, tokens: Tokens) -> History | None:
-    """Raises UnreadableJsonError, also for a wrong signature."""
-    signed = None if stored is None else read_signed(stored, _Signed, tokens)
-    return None if signed is None else signed.history
-
-
-class _Signed(msgspec.Struct, frozen=True):
-    history: History
-
-
 class StoredVersions:
-    """With `is_plain`, it encrypts nothing, although it has a token. All coroutines raise CoordinationError."""
+    """It reads and writes with the tokens of `ring`. All coroutines raise CoordinationError."""
 
-    def __init__(self, client: Coordination, token: ClusterToken | None = None, *, is_plain: bool = False) -> None:
-        self._client = client
-        self._opening = token
-        self._sealing = None if is_plain else token
+    _push: ClassVar[Key[Any]] = PUSH
+
+    def __init__(self, keys: KeySpace, ring: Keyring) -> None:
+        self.client = keys.link.client
+        self._keys = keys
+        self._ring = ring
 
     async def snapshot(self) -> Snapshot:
-        answer = await self._client.txn([], then=[get_prefix(HISTORIES), RangeRequest(PUSH.encode(), keys_only=True)])
+        reads = [get_prefix(VERSIONS.prefix), RangeRequest(PUSH.at().encode(), keys_only=True)]
+        answer = await self.client.txn([], then=reads)
         histories, push = (each.response_range.kvs if each.response_range else () for each in answer.responses)
-        by_name = {kv.key.decode(errors="replace").removeprefix(HISTORIES): kv for kv in histories}
+        by_name = {VERSIONS.name_of(kv): kv for kv in histories}
         return Snapshot(answer.header.revision, by_name, push[0].create_revision if push else 0)
+
+    def history_in(self, stored: KeyValue | None) -> History | None:
+        """An empty key is the beginning of a first write. Raises UnreadableJsonError, also for a wrong signature."""
+        return VERSIONS.decode(stored, self._ring).history if stored is not None and stored.value else None
 
     async def text(self, name: str, version: Version, revision: int = 0) -> str:
         """`revision` is one at which the version was current. Raises UnreadableJsonError for a damaged text."""
-        key = text_key(name, version.digest)
-        stored = await self._client.get(key)
-        try:
-            text, _ = self._opened(key, b"" if stored is None else stored.value, version.digest)
-        except UnreadableJsonError as error:
-            raise UnreadableJsonError(f"the text of version {version.number} {error}") from None
-        return text.decode()
-
-    def renewed(self, key: str, value: bytes, digest: str) -> bytes | None:
-        """Return the value as it is written now, or None if it has that form already. Raises UnreadableJsonError."""
-        text, is_stale = self._opened(key, value, digest)
-        return self._sealed(key, text) if is_stale else None
-
-    def _sealed(self, key: str, text: bytes) -> bytes:
-        return text if self._sealing is None else self._sealing.seal(Purpose.SHARED, key, text)
-
-    def _opened(self, key: str, value: bytes, digest: str) -> tuple[bytes, bool]:
-        """Return the text, and whether `_sealed` would use another token, or none. Raises UnreadableJsonError."""
-        if _has_digest(value, digest):
-            return value, self._sealing is not None
-        if self._opening is not None:
-            with suppress(SealError):
-                text, is_stale = self._opening.unseal(Purpose.SHARED, key, value)
-                if _has_digest(text, digest):
-                    return text, is_stale or self._sealing is None
-        raise UnreadableJsonError("was deleted or changed, or is encrypted with a cluster token that is missing here")
+        stored = await self._keys.read(TEXTS, f"{name}/{version.digest}")
+        return _checked(TEXTS.value_in(stored, self._ring), version.digest, f"version {version.number}")
 
     async def begin_push(self, text: str, lease: int) -> int:
         """Return the number that identifies the push, or 0 if another push is running."""
-        answer = await self._client.txn([missing(PUSH)], then=[put(PUSH, self._value_of_push(text), lease=lease)])
-        return answer.header.revision if answer.succeeded else 0
+        push = self._push.put("", self._value_of_push(text), lease)
+        outcome = await self._keys.write(push, unchanged={push.path: None}, ring=self._ring)
+        return 0 if outcome is None else outcome.revision
 
     async def text_of_push(self, push: int, digest: str) -> str:
         """Raises UnreadableJsonError, also if that push has ended."""
-        stored = await self._client.get(PUSH)
+        stored = await self._keys.read(PUSH)
         if stored is None or stored.create_revision != push:
-            raise UnreadableJsonError(_ENDED)
-        return self._text_in_push(stored.value, digest)
+            raise UnreadableJsonError("the push has ended")
+        return self._text_in_push(stored, digest)
 
-    def _value_of_push(self, text: str) -> bytes:
-        return self._sealed(PUSH, text.encode())
+    def _value_of_push(self, text: str) -> object:
+        return text.encode()
 
-    def _text_in_push(self, value: bytes, digest: str) -> str:
-        try:
-            text, _ = self._opened(PUSH, value, digest)
-        except UnreadableJsonError as error:
-            raise UnreadableJsonError(f"the text of the push {error}") from None
-        return text.decode()
+    def _text_in_push(self, stored: KeyValue, digest: str) -> str:
+        return _checked(PUSH.decode(stored, self._ring), digest, "the push")
 
-    async def commit(
-        self,
-        name: str,
-        history: History,
-        text: str,
-        also: Sequence[Operation],
-        *,
-        token: str,
-        previous: KeyValue | None,
-    ) -> bool:
+    async def commit(self, name: str, history: History, text: str, *also: Put, previous: KeyValue | None) -> bool:
         """Make the last version of `history` current. Returns False if its key is no longer `previous`."""
-        texts = [*await self._writes_of(name, history, text, previous), *also]
-        written = await write_signed(
-            self._client, HISTORIES + name, _Signed(history[-KEPT:]), token, previous=previous, also=texts
-        )
-        return written is not None
+        versions = VERSIONS.put(name, Versions(history[-KEPT:]))
+        puts = versions, *await self._writes_of(name, history, text, previous), *also
+        return await self._keys.write(*puts, unchanged={versions.path: previous}, ring=self._ring) is not None
 
-    async def _writes_of(self, name: str, history: History, text: str, previous: KeyValue | None) -> list[Operation]:
+    async def _writes_of(self, name: str, history: History, text: str, previous: KeyValue | None) -> Sequence[Put]:
         dropped = {each.digest for each in history} - {each.digest for each in history[-KEPT:]}
-        key = text_key(name, history[-1].digest)
-        return [put(key, self._sealed(key, text.encode())), *(delete(text_key(name, each)) for each in dropped)]
+        texts = {history[-1].digest: text.encode(), **dict.fromkeys(dropped)}
+        return [TEXTS.put(f"{name}/{digest}", each) for digest, each in texts.items()]
 
 
-def text_key(name: str, digest: str) -> str:
-    return f"{TEXTS}{name}/{digest}"
-
-
-def _has_digest(text: bytes, digest: str) -> bool:
-    return hashlib.sha256(text).hexdigest() == digest
+def _checked(text: bytes | None, digest: str, owner: str) -> str:
+    if text is None or hashlib.sha256(text).hexdigest() != digest:
+        cause = "was deleted or changed, or is encrypted with a cluster token that is missing here"
+        raise UnreadableJsonError(f"the text of {owner} {cause}")
+    return text.decode()

@@ -15,7 +15,7 @@ from tempfile import TemporaryDirectory
 import pytest
 
 from balancer.client.blocking import Coordination
-from balancer.fleet.shared_config.stored_versions import PUSH
+from balancer.fleet.keys import PUSH
 from tests.integration.coordination.fleet import TOKEN, Fleet
 from tests.integration.coordination.real_network import Namespaces, NoNamespacesError
 from tests.support.cluster.three_balancers import NAMES
@@ -53,7 +53,7 @@ def client(running) -> Iterator[Coordination]:
 @pytest.fixture
 def fleet(running, client) -> Iterator[Fleet]:
     running.until_running()
-    running.until(lambda: client.get(PUSH) is None)
+    running.until(lambda: client.get(PUSH.prefix) is None)
     yield running
     metric = f'\nbalancer_shared_config_version{{name="site"}} {running.number()}'
     running.until(lambda: all(metric in running.admin(name, "/metrics")[1] for name in NAMES))
@@ -90,7 +90,7 @@ def test_a_wrong_health_check_harms_only_the_first_balancer_and_ends_no_deployme
 
 
 def test_the_daemon_completes_a_push_whose_command_is_killed_during_the_check(fleet, client):
-    with client.watch(PUSH) as watch:
+    with client.watch(PUSH.prefix) as watch:
         command, gate = fleet.held_push("check", 1)
         next(iter(watch))
     command.kill()
@@ -176,7 +176,7 @@ def test_the_daemon_of_a_push_is_killed_misses_the_next_push_and_reboots_without
     fleet.until_all_use(word, ["n1", "n2"])
 
     fleet.until_running(["n1", "n2"])
-    fleet.until(lambda: client.get(PUSH) is None)
+    fleet.until(lambda: client.get(PUSH.prefix) is None)
     assert "n3: is not running" in fleet.finish(fleet.push("missed"))
 
     fleet.cut_off("n3")

@@ -15,9 +15,9 @@ pytestmark = pytest.mark.ci
 WITH_A_CLUSTER = (
     "balancer.daemon.acme.shared_orders",
     "balancer.daemon.member_process.member_upgrade",
-    "balancer.fleet.parts",
+    "balancer.daemon.fleet_host",
+    "balancer.daemon.sources.registered.discovery",
     "balancer.daemon.member_process.upgrade_check",
-    "balancer.fleet.shared_config.requests",
     "balancer.transport.tls.certificate_authority",
 )
 FEATURES = {"balancer.config.labels.translation", "balancer.daemon.notify.webhook", "balancer.diagnosis.explaining.way"}

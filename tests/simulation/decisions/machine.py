@@ -29,8 +29,10 @@ from balancer.daemon.saved_state.saved_file import SavedFile
 from balancer.fleet.decisions.deployed import addresses_of
 from balancer.fleet.decisions.record import DecisionRecord
 from balancer.fleet.decisions.shared_values import CHANGES, OTHERS
+from balancer.fleet.key_space import KeySpace
 from balancer.fleet.shared import deployment_keys
 from balancer.fleet.shared.cluster_decisions import ClusterDecisions
+from balancer.fleet.token_watch import TokenWatch
 from tests.simulation.decisions.files import address
 
 TOKEN = "the admin token"
@@ -228,7 +230,7 @@ class _StoredDeployments(ClusterDeployments):
 
     async def read(self) -> None:
         with suppress(_FollowingError):
-            await self._keys._follow(lambda: None)
+            await self._keys.mirror.follow(lambda: None)
 
     async def follow(self) -> None:
         if self._keys.changed.is_set():
@@ -280,8 +282,8 @@ class Machine:
         self._link: _Link = link
         self._standings: _Standings = standings
         self.reloader: _Reloader = reloader
-        self._changes = _Changes(link, lambda: members)
-        self._changes.connect(self.live, reloader.update_pools, _tokens)
+        space = KeySpace(link, TokenWatch(), _tokens)
+        self._changes = _Changes(space, self.live, lambda: members, reloader.update_pools)
         self.operator = Operator(
             self.live,
             standings,
@@ -295,7 +297,7 @@ class Machine:
         )
         nodes = SimpleNamespace(name=name, live=running)
         membership = SimpleNamespace(balancers=lambda: members)
-        keys = deployment_keys.DeploymentKeys(link)
+        keys = deployment_keys.DeploymentKeys(space)
         parts: Any = SimpleNamespace(deployments=keys, nodes=nodes, link=link, membership=membership)
         common = {"reloader": reloader, "health": unused, "state": state}
         self._stored = _StoredDeployments(parts, self.live, self.operator, names=unused, tokens=_tokens, **common)

@@ -19,8 +19,10 @@ from balancer.daemon.messages.worker import BackendStates
 from balancer.daemon.privileges.runtime_dir import HISTORY, LIVE_CHANGES, SHARED_CHANGES
 from balancer.daemon.reloading.reload import Reloader
 from balancer.daemon.saved_state.applied_decisions import AppliedDecisions, Edit, LivePlan
+from balancer.fleet.key_space import KeySpace
 from balancer.fleet.saved.history import History
 from balancer.fleet.shared.cluster_decisions import ClusterDecisions
+from balancer.fleet.token_watch import TokenWatch
 from balancer.telemetry.aggregate import Aggregate
 from tests.support.daemons.admin_address import backend, file_of, pools_in
 from tests.support.daemons.saved_files import loaded
@@ -62,8 +64,8 @@ class Balancer:
         )
         if store is not None:
             self.link = store.link(name)
-            self.changes = ClusterDecisions(self.link, lambda: self.known_balancers)
-            self.changes.connect(self.live, self.update_pools, self.tokens)
+            self.keys = KeySpace(self.link, TokenWatch(), self.tokens)
+            self.changes = ClusterDecisions(self.keys, self.live, lambda: self.known_balancers, self.update_pools)
         self.operator = Operator(
             self.live,
             self.standings,

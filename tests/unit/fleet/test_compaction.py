@@ -12,8 +12,9 @@ from balancer.client import Coordination
 from balancer.client.errors import LockLostError, RefusedError
 from balancer.client.kv import created_at, exists, missing
 from balancer.cluster.store.requests import Compare
-from balancer.fleet.compaction import KEY, Bounds, Compaction, Progress
+from balancer.fleet.compaction import Bounds, Compaction, Progress
 from balancer.fleet.duties import Duties
+from balancer.fleet.keys import COMPACTION
 from balancer.telemetry import events, metrics
 from balancer.telemetry.aggregate import Aggregate
 from tests.support.running.tiers import others_in_ci
@@ -47,7 +48,7 @@ async def write(client: Coordination, times: int, size: int = 1) -> int:
 
 
 async def progress(client: Coordination) -> Progress:
-    kv = await client.get(KEY)
+    kv = await client.get(COMPACTION.prefix)
     assert kv is not None
     return msgspec.json.decode(kv.value, type=Progress)
 
@@ -246,13 +247,13 @@ def test_the_duty_continues_after_a_compaction_by_an_operator() -> None:
 def test_an_unreadable_compaction_mark_is_logged_and_replaced(left: bytes) -> None:
     async def scenario(store: Store) -> None:
         client, _ = store.client()
-        await client.put(KEY, left)
+        await client.put(COMPACTION.prefix, left)
         last = await write(client, 10)
         with capture_logs() as logged:
             async with duty(store):
                 await asyncio.sleep(2 * INTERVAL + 4)
         assert compacted(store) == last
-        assert [entry["key"] for entry in logged if entry["event"] == events.KEY_IGNORED] == [KEY]
+        assert [entry["key"] for entry in logged if entry["event"] == events.KEY_IGNORED] == [COMPACTION.prefix]
 
     run(scenario)
 
@@ -260,7 +261,7 @@ def test_an_unreadable_compaction_mark_is_logged_and_replaced(left: bytes) -> No
 def test_a_compaction_mark_with_a_future_revision_is_ignored() -> None:
     async def scenario(store: Store) -> None:
         client, _ = store.client()
-        await client.put(KEY, b'{"version": 1, "mark": 1000000, "compacted": 1000000}')
+        await client.put(COMPACTION.prefix, b'{"version": 1, "mark": 1000000, "compacted": 1000000}')
         last = await write(client, 10)
         async with duty(store):
             await asyncio.sleep(3 * INTERVAL + 4)
@@ -307,7 +308,7 @@ def test_one_deletion_makes_room_after_the_progress_found_none(size: int, monkey
     async def scenario(store: Store) -> None:
         client, _ = store.client()
         store.service.machine.quota = 100_000
-        await client.put(KEY, "{}")
+        await client.put(COMPACTION.prefix, "{}")
         async with duty(store, OFTEN._replace(full=95_000)):
             with pytest.raises(RefusedError, match="space exceeded"):
                 for number in range(1000):

@@ -10,7 +10,8 @@ from structlog.testing import capture_logs
 from balancer.client.kv import put
 from balancer.cluster.store.refusals import NO_SPACE
 from balancer.cluster.store.requests import Compare
-from balancer.fleet.duties import PREFIX, REST, TTL, Duties
+from balancer.fleet.duties import REST, Duties
+from balancer.fleet.keys import DUTIES
 from balancer.telemetry import events, metrics
 from balancer.telemetry.aggregate import Aggregate
 from tests.support.running.virtual_loop import loop_time
@@ -86,10 +87,10 @@ def test_one_of_three_balancers_has_the_duty_and_logs_it() -> None:
             assert found.guard is not None
             assert (began["duty"], began["token"]) == ("sweep", found.guard.create_revision)
             client, _ = store.client()
-            leader = await client.election(PREFIX + "sweep").leader()
+            leader = await client.election(DUTIES.prefix + "sweep").leader()
             assert leader is not None
             assert leader.value == found.name.encode()
-            assert len((await client.get_prefix(PREFIX)).kvs) == 1, "the others have no lease to renew"
+            assert len((await client.get_prefix(DUTIES.prefix)).kvs) == 1, "the others have no lease to renew"
 
     run(scenario)
 
@@ -123,7 +124,7 @@ def test_candidates_in_the_queue_come_first() -> None:
                 await found.end()
 
             ending = asyncio.create_task(end_later())
-            async with client.election(PREFIX + "sweep").campaign("earlier"):
+            async with client.election(DUTIES.prefix + "sweep").campaign("earlier"):
                 await ending
                 await asyncio.sleep(5)
                 assert [each.guard for each in made] == [None, None]
@@ -158,7 +159,7 @@ def test_an_isolated_balancer_ends_the_duty_before_another_begins() -> None:
                 await until(lambda: other.guard is not None)
                 assert found.guard is None
                 assert found.ended < other.began
-                assert other.began - began < TTL + 0.5
+                assert other.began - began < DUTIES.lease + 0.5
                 assert found.shown == 0
                 ended = [entry["reason"] for entry in logged if entry["event"] == events.DUTY_ENDED]
                 assert ended == ["it was not renewed in time"]

@@ -9,6 +9,7 @@ import pytest
 
 from balancer.client.errors import NotReachedError
 from balancer.config.model import Etcd, PoolTls
+from balancer.daemon.secret_files import read_credential
 from balancer.fleet.link import password_of, tls_of
 from tests.support.network.certificates import authority, issued
 
@@ -17,7 +18,7 @@ URL = "https://etcd:2379"
 
 def test_a_new_password_is_used_at_the_next_log_in(tmp_path: Path) -> None:
     secret = tmp_path / "secret"
-    password = password_of(Etcd(endpoints=(URL,), user="lb", password_file=str(secret)))
+    password = password_of(Etcd(endpoints=(URL,), user="lb", password_file=str(secret)), read_credential)
     with pytest.raises(NotReachedError, match="secret: No such file"):
         password()
     for word in ("one", "two"):
@@ -31,7 +32,7 @@ def test_renewed_certificates_are_used_once_they_fit_together(tmp_path: Path) ->
     cert.write_bytes(old.cert)
     key.write_bytes(old.key)
     files = PoolTls(ca=str(authority().cert_path), cert=str(cert), key=str(key))
-    tls = tls_of(Etcd(endpoints=(URL,), tls=files))
+    tls = tls_of(Etcd(endpoints=(URL,), tls=files), read_credential)
     assert tls is not None
     first = tls.context()
     assert tls.context() is first
@@ -49,10 +50,10 @@ def test_files_of_root_are_read_by_a_daemon_that_became_another_user(tmp_path: P
     secret.chmod(0o600)
     script = (
         "import os\nfrom balancer.config.model import Etcd\n"
-        "from balancer.fleet.link import password_of\n"
+        "from balancer.fleet.link import password_of\nfrom balancer.daemon.secret_files import read_credential\n"
         "from balancer.daemon.privileges.privileges import become, find_account\nbecome(find_account('nobody', None))\n"
         f"settings = Etcd(endpoints=(), user='lb', password_file={str(secret)!r})\n"
-        "print(password_of(settings)(), os.geteuid() != 0)"
+        "print(password_of(settings, read_credential)(), os.geteuid() != 0)"
     )
     done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, timeout=30, check=True)
     assert done.stdout == "word True\n"

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Callable, Iterable
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -11,12 +11,18 @@ from structlog.testing import capture_logs
 from balancer.cluster.store.responses import Event, EventType, KeyValue, RangeResponse, ResponseHeader
 from balancer.disk.saved_json import UnreadableJsonError
 from balancer.fleet.key_mirror import KeyMirror
+from balancer.fleet.keys import Key
 from balancer.fleet.link import READ_AGAIN, ReadAgainError
 from balancer.telemetry import events
 from tests.unit.fleet.virtual_store import Store, run, until
 
 
-def number_of(name: str, value: bytes) -> int | None:
+def numbers(link: Any, most: int = 100, **options: Any) -> KeyMirror[int]:
+    return KeyMirror(link, Key("p/NAME", bytes, "", most=most, root="/"), "numbers", number_of, **options)
+
+
+def number_of(stored: KeyValue) -> int | None:
+    name, value = stored.key.decode().removeprefix("/p/"), stored.value
     if value == b"none":
         return None
     if not value.isdigit():
@@ -29,12 +35,10 @@ def test_a_mirror_has_the_valid_values_and_reports_each_invalid_value_once() -> 
         client, _ = store.client()
         await client.put("/p/a", "1")
         await client.put("/p/b", "?")
-        mirror = KeyMirror("/p/", "numbers", str, number_of)
         link = store.link("n1")
+        mirror = numbers(link)
         with capture_logs() as logged:
-            following = asyncio.create_task(
-                link.follow("/p/", read=mirror.read, apply=mirror.apply, reached=lambda: None)
-            )
+            following = asyncio.create_task(mirror.run())
             await until(lambda: mirror.values == {"a": 1})
             await client.put("/p/b", "??")
             await client.put("/p/a", "2")
@@ -58,12 +62,10 @@ def test_a_full_mirror_reads_all_keys_again_after_a_key_was_deleted() -> None:
         client, _ = store.client()
         for name in "abc":
             await client.put(f"/p/{name}", "1")
-        mirror = KeyMirror("/p/", "numbers", str, number_of, most=2)
         link = store.link("n1")
+        mirror = numbers(link, most=2)
         with capture_logs() as logged:
-            following = asyncio.create_task(
-                link.follow("/p/", read=mirror.read, apply=mirror.apply, reached=lambda: None)
-            )
+            following = asyncio.create_task(mirror.run())
             await until(lambda: len(mirror.values) == 2)
             await client.put("/p/a", "2")
             await until(lambda: mirror.values == {"a": 2, "b": 1})
@@ -103,7 +105,7 @@ class Known:
 
     def __init__(self, most: int = 100) -> None:
         self._changed: list[str] = []
-        self.mirror = KeyMirror("/p/", "numbers", str, number_of, changed=self._changed.extend, most=most)
+        self.mirror = numbers(None, changed=self._changed.extend, most=most)
 
     def __len__(self) -> int:
         return len(self.mirror.values)
@@ -122,7 +124,8 @@ class Known:
         return self._taken(lambda: self.mirror.apply(event))
 
     def wrote(self, name: str, number: int | None, revision: int) -> Taken:
-        return self._taken(lambda: self.mirror.wrote(name, number, revision))
+        stored = None if number is None else KeyValue(f"/p/{name}".encode(), value=value(number))
+        return self._taken(lambda: self.mirror.wrote(name, stored, revision))
 
     def _taken(self, call: Callable[[], None]) -> Taken:
         self._changed.clear()
@@ -206,6 +209,13 @@ def test_lower_revisions_are_accepted_if_they_come_from_another_cluster() -> Non
     known = known_of()
     known.wrote(A, 5, 1_000_000)
     known.read(keys_of(a=value(4)), 7, 2)
+    assert known.of(A) == 4
+
+
+def test_a_write_that_a_restore_has_undone_is_forgotten() -> None:
+    known = known_of()
+    known.wrote(A, 5, 13)
+    known.read(keys_of(a=value(4)), 7, 1)
     assert known.of(A) == 4
 
 

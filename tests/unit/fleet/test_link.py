@@ -10,6 +10,7 @@ from balancer.client.errors import LeaseLostError, NotReachedError, RefusedError
 from balancer.cluster.store.errors import Code, CoordinationError
 from balancer.cluster.store.responses import Event, EventType, RangeResponse
 from balancer.config.model import Coordination, Etcd
+from balancer.daemon.secret_files import read_credential
 from balancer.fleet.link import (
     CLOSE_WITHIN,
     PATIENCE,
@@ -220,6 +221,6 @@ def test_a_balancer_is_named_after_its_member_or_its_setting_or_its_machine(
         assert (store.link("n2").name, store.link("n2").embedded) == ("n2", True)
         assert (store.link("lb1", embedded=False).name, store.link("lb1", embedded=False).embedded) == ("lb1", False)
         nameless = Coordination(etcd=Etcd(endpoints=("http://127.0.0.1:1",)))
-        assert ClusterLink(nameless, None).name == "machine"
+        assert ClusterLink(nameless, None, read_credential).name == "machine"
 
     run(scenario)

@@ -8,8 +8,10 @@ import pytest
 
 from balancer.admin.deployments import Relayed
 from balancer.admin.tokens import Tokens
-from balancer.fleet.order_relay import ANSWERS, ORDERS, OrderRelay
-from balancer.fleet.presence.nodes import TTL, Nodes
+from balancer.fleet.key_space import KeySpace
+from balancer.fleet.keys import ALIVE, ANSWERS, ORDERS
+from balancer.fleet.order_relay import OrderRelay
+from balancer.fleet.token_watch import TokenWatch
 from tests.unit.fleet.virtual_store import Store, run, until
 
 
@@ -20,15 +22,16 @@ async def two_balancers(store, own="a", other="a", seconds=0, links=()):
 
     async def obey(pool: str, order: str, _author: object) -> Relayed:
         assert (pool, order) == ("web", "look")
-        obeyed.extend((await links[1].client.get_prefix(ORDERS)).kvs)
+        obeyed.extend((await links[1].client.get_prefix(ORDERS.prefix)).kvs)
         await asyncio.sleep(seconds)
         return Relayed(200, "{}")
 
     links = links or [store.link(name) for name in ("n1", "n2")]
-    nodes = [Nodes(link) for link in links]
-    sender, receiver = map(OrderRelay, links, nodes, strict=False)
-    sender.connect(obey, lambda: asyncio.sleep(0, Tokens(own)))
-    receiver.connect(obey, lambda: asyncio.sleep(0, Tokens(other)))
+    spaces = [
+        KeySpace(link, TokenWatch(), Tokens(each).current) for link, each in zip(links, (own, other), strict=True)
+    ]
+    nodes = [each.nodes for each in spaces]
+    sender, receiver = (OrderRelay(each, obey) for each in spaces)
     tasks = [asyncio.create_task(work) for work in (nodes[0].run(), nodes[1].run(), receiver.run())]
     await until(lambda: nodes[0].lease is not None and "n2" in nodes[0].live)
     yield sender, links[0].client, obeyed
@@ -40,7 +43,7 @@ async def two_balancers(store, own="a", other="a", seconds=0, links=()):
 
 
 def answer_key(order):
-    return ANSWERS.encode() + order.key.rpartition(b"/")[2]
+    return ANSWERS.prefix.encode() + order.key.rpartition(b"/")[2]
 
 
 @pytest.mark.parametrize(
@@ -65,7 +68,7 @@ def test_an_order_outlasts_the_presence_of_a_stalled_balancer(stalled: int) -> N
             sending = asyncio.create_task(sender.send("n2", "web", "look", is_patient=False))
             await until(lambda: obeyed)
             links[stalled].wire.cut()
-            await asyncio.sleep(2 * TTL)
+            await asyncio.sleep(2 * ALIVE)
             links[stalled].wire.mend()
             assert (await sending).status == 200
 

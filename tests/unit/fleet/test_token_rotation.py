@@ -2,6 +2,7 @@
 
 import asyncio
 from pathlib import Path
+from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
 
 import pytest
@@ -12,6 +13,7 @@ from balancer.credentials.cluster_token import ClusterToken, Purpose
 from balancer.daemon.admin.generated_token import GeneratedToken
 from balancer.daemon.admin.token_files import TokenFiles
 from balancer.fleet import token_watch
+from balancer.fleet.key_space import KeySpace
 from balancer.fleet.presence.report import Report
 from balancer.fleet.presence.reports import NOT_REPORTED
 from balancer.fleet.token_rotation import TokenRotation, common_token
@@ -83,14 +85,18 @@ async def test_a_public_admin_address_is_closed_also_while_the_token_file_is_unu
     assert unusable.access("") is of_strangers
 
 
+def rotation_of(watch: TokenWatch, link: Mock, reports: Mock, roster: Mock) -> tuple[TokenRotation, AsyncMock]:
+    rotation = TokenRotation(KeySpace(link, watch, lambda: asyncio.sleep(0, watch.signers(None))), reports, roster)
+    rotation._renewal = AsyncMock(**{"renew.return_value": 0})
+    return rotation, rotation._renewal.renew
+
+
 async def test_the_stored_values_are_read_at_once_after_an_interruption(tmp_path: Path) -> None:
     watch, reached = watching(tmp_path, NEW, OLD), asyncio.Event()
     link = Mock(keep=lambda _, life: life(reached.set))
     link.name = "n1"
     reports = Mock(of_live=lambda: {"n1": Report(release="", tokens=BOTH.fingerprints)})
-    rotation, renew = TokenRotation(link, reports, watch, Mock()), AsyncMock(return_value=0)
-    rotation.renewals = [renew]
-    rotation.connect(AsyncMock(return_value=watch.signers(None)))
+    rotation, renew = rotation_of(watch, link, reports, Mock())
     for _ in range(2):
         reached.clear()
         running = asyncio.create_task(rotation.run())
@@ -105,9 +111,7 @@ async def settled(watch: TokenWatch, roster: Mock, **others: tuple[str, ...]) ->
     link = Mock(keep=lambda _, life: life(reached.set))
     link.name = "n1"
     live = {name: Report(release="", tokens=each) for name, each in {"n1": watch.fingerprints, **others}.items()}
-    rotation = TokenRotation(link, Mock(of_live=lambda: live), watch, roster)
-    rotation.renewals = [AsyncMock(return_value=0)]
-    rotation.connect(lambda: asyncio.sleep(0, watch.signers(None)))
+    rotation, _ = rotation_of(watch, link, Mock(of_live=lambda: live), roster)
     running = asyncio.create_task(rotation.run())
     await asyncio.wait_for(reached.wait(), 10)
     running.cancel()
@@ -134,11 +138,11 @@ async def test_the_old_token_is_needed_until_each_balancer_was_seen_with_the_new
 
 async def test_the_stored_values_are_read_once_with_a_single_token(tmp_path: Path) -> None:
     rotation = await settled(watching(tmp_path, NEW), Mock(last_missing=lambda: ["n3"]))
-    assert (rotation.renewals[0].await_count, rotation.problems()) == (1, [])
+    assert (rotation._renewal.renew.await_count, rotation.problems()) == (1, [])
 
 
 def test_the_admin_token_signs_as_soon_as_one_balancer_reports_no_token(tmp_path: Path) -> None:
     watch = watching(tmp_path, NEW)
     live = {"n1": Report(release="", reason=NOT_REPORTED), "n2": Report(release="")}
-    assert not TokenRotation(Mock(), Mock(of_live=lambda: live), watch, Mock()).agree()
+    assert not rotation_of(watch, SimpleNamespace(name="n1"), Mock(of_live=lambda: live), Mock())[0].agree()
     assert watch.signers("admin").full == "admin"

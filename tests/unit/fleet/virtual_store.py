@@ -15,8 +15,12 @@ from balancer.client import Coordination as Client
 from balancer.client.http import Headers, Lines, Server
 from balancer.cluster.api.json.gateway import Gateway
 from balancer.config.model import Bind, Coordination, EmbeddedCluster, Etcd
+from balancer.credentials.cluster_token import ClusterToken
+from balancer.daemon.secret_files import read_credential
+from balancer.fleet.key_space import KeySpace
 from balancer.fleet.link import ClusterLink
 from balancer.fleet.member.connections import MemberConnections
+from balancer.fleet.token_watch import TokenWatch
 from balancer.transport.api.http_client import ExchangeError
 from balancer.transport.api.http_client import Response as Answer
 from balancer.transport.api.http_server import Request
@@ -162,9 +166,21 @@ class Store:
         settings = Coordination(embedded=member) if embedded else Coordination(etcd=Etcd(endpoints=(URL,), name=name))
         connections = MemberConnections()
         connections.ended()  # no call waits for a member, because the client uses a store instead
-        link = VirtualLink(settings, connections)
+        link = VirtualLink(settings, connections, read_credential)
         link.client, link.wire = self.client()
         return link
+
+    def keys(
+        self, name: str, admin_token: str | None = None, token: TokenWatch | None = None, *, embedded: bool = True
+    ) -> KeySpace:
+        """Return the key space of a balancer, with a link of its own."""
+        watch = token or TokenWatch()
+        return KeySpace(self.link(name, embedded=embedded), watch, lambda: asyncio.sleep(0, watch.signers(admin_token)))
+
+
+def watching(*tokens: str) -> TokenWatch:
+    """Return a watch whose file has these cluster tokens."""
+    return TokenWatch("cluster.token", lambda _: ClusterToken(tokens))
 
 
 def run(scenario: Callable[[Store], Awaitable[None]]) -> None:

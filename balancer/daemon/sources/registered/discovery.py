@@ -96,17 +96,19 @@ class Discovery(Source):
             self._pools_changed.set()
 
     async def run(self, context: SourceContext) -> None:
-        """Follow the file whenever another daemon is in charge."""
+        """Follow the cluster while this daemon is in charge, and otherwise the file."""
         self._context = context
         while True:
             if context.owns_files:
-                await context.retired.wait()
+                async with asyncio.TaskGroup() as tasks:
+                    watching = tasks.create_task(self._watch())
+                    await context.retired.wait()
+                    watching.cancel()
             else:
                 self._use_saved()
             await asyncio.sleep(FOLLOW_EVERY)
 
-    async def watch(self) -> None:
-        """Follow the cluster. This begins and ends with the other functions that use the link."""
+    async def _watch(self) -> None:
         self._use_saved()  # the predecessor's last changes
         self._followed.clear()  # the tasks of an interrupted run have ended
         async with asyncio.TaskGroup() as tasks:

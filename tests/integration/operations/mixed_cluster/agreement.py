@@ -6,7 +6,7 @@ from contextlib import closing
 import httpx
 
 from balancer.client import CoordinationError, blocking
-from balancer.fleet.shared_config.stored_versions import PUSH
+from balancer.fleet.keys import PUSH
 from tests.integration.operations.mixed_cluster import shared_file, site_file
 from tests.integration.operations.mixed_cluster.balancers import PATIENCE, TOKEN, Balancer
 from tests.integration.operations.mixed_cluster.clients import Browser
@@ -31,7 +31,7 @@ def _no_push_runs(site: Site) -> bool:
         with blocking.Coordination(
             f"http://127.0.0.1:{site.spared.client_port}", user="root", password=TOKEN
         ) as client:
-            return client.get(PUSH) is None
+            return client.get(PUSH.prefix) is None
     except CoordinationError:
         return False
 

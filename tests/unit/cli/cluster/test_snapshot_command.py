@@ -11,6 +11,7 @@ import pytest
 import yaml
 from click.testing import CliRunner, Result
 
+from balancer.admin.tokens import Tokens
 from balancer.cli.cluster import client as cluster_client
 from balancer.cli.cluster.access import client_of
 from balancer.cli.main import main
@@ -22,7 +23,7 @@ from balancer.cluster.storage.storage import Storage
 from balancer.cluster.storage.wal_record import Identity
 from balancer.credentials.cluster_token import ClusterToken, Purpose, new_token
 from balancer.fleet.presence.report import Report
-from balancer.fleet.signed_keys import sign
+from balancer.fleet.protection import Keyring
 from tests.support.cluster.coordination_fake import FakeGateway, Reply, refused
 from tests.unit.cluster.store.machine import Machine
 
@@ -119,7 +120,8 @@ def test_a_backup_needs_its_token_or_an_explicit_word(tmp_path: Path, evidence: 
         machine.put(b"/balancer/reports/n1", msgspec.json.encode(Report(release="1", tokens=token.fingerprints)))
     else:
         key, content = b"/balancer/shared/history/site", b'{"history":[{"number":1,"digest":"d"}]}'
-        signature = sign(token.keys(Purpose.SIGNING)[0].hex(), key, machine.state.revision + 1, 1, content)
+        ring = Keyring(Tokens(token.keys(Purpose.SIGNING)[0].hex()))
+        signature = ring.sign(key, machine.state.revision + 1, 1, content)
         machine.put(key, b'{"version":1,"content":%b,"signature":"%b"}' % (content, signature.encode()))
     backup = tmp_path / "backup"
     backup.write_bytes(b"".join(backup_of(machine.state, 7, Membership())))

@@ -12,12 +12,12 @@ from typing import Any, cast
 
 import pytest
 
-from balancer.credentials.cluster_token import ClusterToken
 from balancer.daemon.acme.automatic_certificates import PLACEHOLDER
 from balancer.daemon.acme.messages import Answer, Order, Question
+from balancer.fleet.renewal import Renewal
 from tests.support.network.certificates import Pair, issued
 from tests.unit.daemon.acme.scene import ANSWER, Scene
-from tests.unit.fleet.virtual_store import Store, VirtualLink, run, until
+from tests.unit.fleet.virtual_store import Store, VirtualLink, run, until, watching
 
 
 @pytest.fixture(autouse=True)
@@ -35,14 +35,10 @@ class Balancer(Scene):
     def __init__(
         self, store: Store, folder: Path, name: str, *answers: Pair, shares: bool = True, tokens: str = ""
     ) -> None:
-        self.link = store.link(name)
+        keys = store.keys(name, token=watching(*tokens.split()) if tokens else None)
+        self.link = cast("VirtualLink", keys.link)
         self.others: list[Balancer] = []
-        parts = self.parts = SimpleNamespace(
-            link=self.link,
-            nodes=SimpleNamespace(live={"n1": 1, "n2": 1}),
-            token=SimpleNamespace(current=ClusterToken(tuple(tokens.split())) if tokens else None),
-            rotation=SimpleNamespace(renewals=[]),
-        )
+        parts = SimpleNamespace(keys=keys)
         (folder / "secret").write_text("s" * 64)
         more = f", shared_secret_file: {folder}/secret" if shares else ""
         super().__init__(folder / name, *answers, more=more, parts=cast(Any, parts))
@@ -115,8 +111,7 @@ def test_the_cluster_token_shares_a_certificate_also_after_its_rotation(tmp_path
         async with running(first):
             await until(lambda: first.shown == ["a.com.pem"], 60)
             await asyncio.sleep(5)
-            first.parts.token.current = ClusterToken(("new", "old"))
-            [renew] = first.parts.rotation.renewals
+            renew = Renewal(store.keys("n1", token=watching("new", "old"))).renew
             assert (await renew(), await renew()) == (1, 0)
             second = Balancer(store, tmp_path, "n2", shares=False, tokens="new")
             async with running(second):

@@ -11,7 +11,8 @@ from msgspec.structs import replace
 from balancer.fleet.decisions.decision import Decision
 from balancer.fleet.decisions.descriptions import words
 from balancer.fleet.decisions.record import DecisionRecord
-from balancer.fleet.decisions.shared_values import CHANGES, Change, change_of, decisions_in, key_of
+from balancer.fleet.decisions.shared_values import CHANGES, change_of, decisions_in, key_of
+from balancer.fleet.values import Change
 
 NAMES = st.text(st.characters(exclude_categories=["Cs"]), min_size=1, max_size=20)
 DRAIN = Decision(kind="drain", pool="web", name="a", id="1", by="lb1", at=1795262400.0, is_shared=True)

@@ -13,17 +13,18 @@ import pytest
 from balancer.admin.problems import kinds
 from balancer.admin.problems.kinds import Problem
 from balancer.admin.status import Lately
+from balancer.cluster.store.responses import KeyValue
 from balancer.config import model
 from balancer.config.model.pools import Rollout
 from balancer.daemon.admin import own_report
 from balancer.daemon.admin.problem_view import ProblemView
 from balancer.daemon.notify import notifier
 from balancer.daemon.notify.webhook import WebhookError
+from balancer.fleet.keys import NODES, REPORTS, SERVERS
 from balancer.fleet.presence import differing_pools as releases
-from balancer.fleet.presence import incidents, nodes, reports
+from balancer.fleet.presence import incidents, reports
 from balancer.fleet.presence.cluster_problems import ClusterProblems
 from balancer.fleet.presence.membership import Membership
-from balancer.fleet.presence.report import read_report
 from balancer.fleet.presence.roster import Roster
 from balancer.fleet.presence.told_incidents import ToldIncidents
 from tests.unit.fleet.virtual_store import Store, run, until
@@ -48,23 +49,21 @@ class Balancer:
         self.not_ready: str | None = None
         self.versions: dict[str, int] = {}
         self.on_trial = False
+        self.served: dict[str, str] = {}
         self.fingerprint = SimpleNamespace(of=lambda _config: asyncio.sleep(0, ""))
-        self.link = link = store.link(name, embedded=False)
-        self.nodes = nodes.Nodes(link)
-        self.reports = reports.Reports(link, self.nodes)
-        self.membership = Membership(link, self.nodes)
-        self.releases = releases.Releases(link, self.nodes, self.reports)
-        self.roster = Roster(link, self.nodes, self.reports, self.membership, self.releases)
-        self.problems = ClusterProblems(link, self.nodes, self.reports, self.roster, self.releases)
-        self.told = ToldIncidents(link, self.nodes)
-        self.token = SimpleNamespace(fingerprints=())
-        self.problems.connect(lambda: self.config)
+        keys = store.keys(name, embedded=False)
+        self.link, self.nodes, self.token = keys.link, keys.nodes, keys.token
+        self.report = own_report.OwnReport(self, self, lambda: self.served)
+        self.reports = reports.Reports(keys, self.report.current)
+        self.membership = Membership(self.link, self.nodes)
+        self.releases = releases.Releases(keys, self.reports)
+        self.roster = Roster(self.link, self.nodes, self.reports, self.membership, self.releases)
+        self.problems = ClusterProblems(self.nodes, self.reports, self.roster, self.releases, lambda: self.config)
+        self.told = ToldIncidents(keys)
         self.problem_view = ProblemView(
             None, SimpleNamespace(latest_attempts=list, latest=list), self.problems.of_others
         )
-        follower = SimpleNamespace(numbers=lambda: self.versions, is_on_trial=lambda: self.on_trial)
-        self.report = own_report.OwnReport(self, self, follower)
-        self.reports.connect(self.report.current)
+        self.follower = SimpleNamespace(numbers=lambda: self.versions, is_on_trial=lambda: self.on_trial)
         self.notifier = notifier.Notifier(self.survey, self.problem_view.onsets, self)
         self.notifier.configure(model.Notify(url=f"https://chat.test/{name}", after=AFTER) if notifies else None)
         parts = (self.nodes, self.reports, self.releases, self.roster, self.told, self.notifier)
@@ -115,7 +114,7 @@ def chat(monkeypatch: pytest.MonkeyPatch) -> Chat:
     monkeypatch.setattr(notifier, "post", made.post)
     for module in ("notify.notifier", "admin.own_report", "admin.problem_view"):
         monkeypatch.setattr(f"balancer.daemon.{module}.monotonic", lambda: asyncio.get_running_loop().time())
-    monkeypatch.setattr(nodes, "TTL", 6.0)  # fewer renewals
+    monkeypatch.setitem(vars(NODES), "lease", 6.0)  # fewer renewals
     return made
 
 
@@ -131,7 +130,7 @@ async def three(store: Store, notifying: str = "n1 n2 n3") -> AsyncIterator[list
 
 
 async def revision(store: Store) -> int:
-    return (await store.client()[0].get_prefix(reports.PREFIX)).header.revision
+    return (await store.client()[0].get_prefix(REPORTS.prefix)).header.revision
 
 
 def test_a_balancer_lists_what_only_others_have(chat: Chat) -> None:
@@ -165,13 +164,13 @@ def test_the_table_of_balancers_names_certificates_that_differ(chat: Chat) -> No
     async def scenario(store: Store) -> None:
         async with three(store, "") as (first, second, third):
             old = {"a.test": "old", "www.a.test": "old", "b.test": "same"}
-            first.releases.served = third.releases.served = lambda: old
-            second.releases.served = lambda: old | {"a.test": "new", "www.a.test": "new", "c.test": "only here"}
+            first.served = third.served = old
+            second.served = old | {"a.test": "new", "www.a.test": "new", "c.test": "only here"}
             await until(lambda: first.releases.certificates, 30)
             table = await first.roster.status(await first.report.current())
             assert table.differences == ("the certificates for a.test and 1 more differ: old at n1, n3; new at n2",)
             assert await first.listed() == []
-            second.releases.served = lambda: old
+            second.served = old
             await until(lambda: not first.releases.certificates, 30)
 
     run(scenario)
@@ -180,7 +179,7 @@ def test_the_table_of_balancers_names_certificates_that_differ(chat: Chat) -> No
 def test_different_servers_are_a_problem_unless_they_are_local_or_moving(chat: Chat) -> None:
     async def scenario(store: Store) -> None:
         async with three(store, "") as (first, second, _):
-            assert not (await store.client()[0].get_prefix(releases.PREFIX)).kvs
+            assert not (await store.client()[0].get_prefix(SERVERS.prefix)).kvs
             second.config = config("10.0.0.2")
             await until(lambda: first.releases.problems and second.releases.problems)
             [problem] = await first.survey()
@@ -270,6 +269,6 @@ def test_a_report_with_a_thousand_long_problems_stays_readable(chat: Chat) -> No
         async with three(store, "") as (first, _, _):
             first.own = [kinds.ROLE_MISSING.problem("\N{FIRE}" * 999, pool=f"{n}" * 60) for n in range(1000)]
             await first.survey()
-            assert read_report("n1", msgspec.json.encode(await first.report.current())).problems_total == 1000
+            assert REPORTS.decode(KeyValue(value=REPORTS.encode(await first.report.current()))).problems_total == 1000
 
     run(scenario)

@@ -1,4 +1,4 @@
-"""All balancers learn within the TTL of a lease which balancers are alive. They report if they cannot learn it."""
+"""All balancers learn within the ALIVE of a lease which balancers are alive. They report if they cannot learn it."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -10,8 +10,9 @@ from structlog.testing import capture_logs
 
 from balancer import __version__
 from balancer.client import Coordination
+from balancer.fleet.keys import ALIVE, NODES, NODES_MAX, STALL_MAX
 from balancer.fleet.link import START_WITHIN
-from balancer.fleet.presence.nodes import NAME_PATIENCE, NODES_MAX, PREFIX, STALL_MAX, TTL, Nodes
+from balancer.fleet.presence.nodes import NAME_PATIENCE, Nodes
 from balancer.telemetry import events
 from tests.support.running.virtual_loop import loop_time
 from tests.unit.fleet.virtual_store import Store, VirtualLink, run, until
@@ -108,7 +109,7 @@ def test_a_slow_start_of_the_cluster_is_not_logged_as_a_lost_lease() -> None:
         alone.link.wire.cut()
         with capture_logs() as logged:
             alone.begin()
-            await asyncio.sleep(2 * TTL)
+            await asyncio.sleep(2 * ALIVE)
             alone.link.wire.mend()
             await until(lambda: alone.sees("n1"), 0.1)
         assert [entry["event"] for entry in logged] == [events.NODE_JOINED]
@@ -125,9 +126,9 @@ def test_an_isolated_balancer_notices_its_isolation_before_the_other_balancers()
             unknown = await until(lambda: second.nodes.lease is None)
             assert first.sees("n1", "n2")
             gone = await until(lambda: first.sees("n1"))
-            assert unknown - began < TTL - 0.4
+            assert unknown - began < ALIVE - 0.4
             assert unknown < gone
-            assert gone - began < TTL + 0.1
+            assert gone - began < ALIVE + 0.1
 
     run(scenario)
 
@@ -152,7 +153,7 @@ def test_the_value_of_a_key_can_be_read_by_released_versions() -> None:
             lease = first.nodes.lease
             assert lease is not None
             client, _ = store.client()
-            kv = await client.get(PREFIX + "n1")
+            kv = await client.get(NODES.prefix + "n1")
             assert kv is not None
             assert (kv.lease, kv.version) == (lease.id, 1)
             assert msgspec.json.decode(kv.value) == {"version": 1, "release": __version__}
@@ -186,7 +187,7 @@ def test_other_balancers_do_not_notice_when_a_balancer_replaces_its_lease() -> N
                 first.link.wire.mend()
                 await until(lambda: first.sees("n1", "n2"))
                 assert first.nodes.lease is not lost
-                await asyncio.sleep(3 * TTL)
+                await asyncio.sleep(3 * ALIVE)
                 assert first.sees("n1", "n2")
                 assert second.sees("n1", "n2")
             assert not [entry for entry in logged if entry["event"] in (events.NODE_LEFT, events.NODE_NAME_TAKEN)]
@@ -200,11 +201,11 @@ def test_a_name_in_use_is_not_taken_over_and_the_conflict_is_logged_once() -> No
             with capture_logs() as logged:
                 second = Balancer(store, "n1")
                 second.begin()
-                await asyncio.sleep(NAME_PATIENCE * TTL - 0.1)
+                await asyncio.sleep(NAME_PATIENCE * ALIVE - 0.1)
                 assert not [entry for entry in logged if entry["event"] == events.NODE_NAME_TAKEN]
                 await asyncio.sleep(60)
                 (entry,) = [entry for entry in logged if entry["event"] == events.NODE_NAME_TAKEN]
-                assert (entry["node"], entry["key"], entry["log_level"]) == ("n1", PREFIX + "n1", "error")
+                assert (entry["node"], entry["key"], entry["log_level"]) == ("n1", NODES.prefix + "n1", "error")
                 assert second.nodes.lease is None
                 assert first.sees("n1")
                 await first.end()
@@ -214,13 +215,13 @@ def test_a_name_in_use_is_not_taken_over_and_the_conflict_is_logged_once() -> No
     run(scenario)
 
 
-@pytest.mark.parametrize("least_ttl", [TTL, 15.0], ids=["usual", "an etcd with an election timeout of 10 s"])
+@pytest.mark.parametrize("least_ttl", [ALIVE, 15.0], ids=["usual", "an etcd with an election timeout of 10 s"])
 def test_after_a_crash_the_name_is_free_when_the_old_lease_ends(least_ttl: float) -> None:
     async def scenario(store: Store) -> None:
         store.service._least_ttl = int(least_ttl)
         client, _ = store.client()
-        lease = await client.lease(TTL).start()
-        await client.put(PREFIX + "n1", b'{"version": 1}', lease=lease)
+        lease = await client.lease(ALIVE).start()
+        await client.put(NODES.prefix + "n1", b'{"version": 1}', lease=lease)
         lease.retire()  # like a crash
         with capture_logs() as logged:
             again = Balancer(store, "n1")
@@ -239,12 +240,12 @@ def test_a_deleted_key_is_written_again_with_the_same_lease() -> None:
             client, _ = store.client()
             lease = first.nodes.lease
             for _ in range(3):
-                deleted = await client.delete(PREFIX + "n1")
+                deleted = await client.delete(NODES.prefix + "n1")
                 await asyncio.sleep(0.1)
                 assert first.sees("n1", "n2")
                 assert second.sees("n1", "n2")
                 assert first.nodes.lease is lease
-                kv = await client.get(PREFIX + "n1")
+                kv = await client.get(NODES.prefix + "n1")
                 assert kv is not None
                 assert kv.create_revision > deleted.header.revision
 
@@ -257,11 +258,11 @@ def test_a_balancer_waits_if_another_balancer_took_its_name() -> None:
             client, _ = store.client()
             other = Balancer(store, "n1")
             first.link.wire.cut()
-            await client.delete(PREFIX + "n1")
+            await client.delete(NODES.prefix + "n1")
             other.begin()
             await until(lambda: other.sees("n1"))
             first.link.wire.mend()
-            await asyncio.sleep(TTL)
+            await asyncio.sleep(ALIVE)
             assert other.nodes.live == {"n1"}
             assert first.nodes.lease is None
             assert other.nodes.lease is not None
@@ -277,9 +278,9 @@ def test_a_key_deleted_during_a_disconnection_is_written_again() -> None:
     async def scenario(store: Store) -> None:
         async with balancers(store, "n1", "n2") as (first, second):
             first.link.wire.snap()
-            await forget(store, PREFIX + "n1")
+            await forget(store, NODES.prefix + "n1")
             first.link.wire.mend()
-            await asyncio.sleep(TTL / 4)  # shorter than the TTL of the lease
+            await asyncio.sleep(ALIVE / 4)  # shorter than the ALIVE of the lease
             assert first.sees("n1", "n2")
             assert second.sees("n1", "n2")
 
@@ -318,20 +319,20 @@ async def forget(store: Store, key: str) -> None:
 def test_unreadable_values_are_ignored_and_logged_once() -> None:
     async def scenario(store: Store) -> None:
         client, _ = store.client()
-        await client.put(PREFIX + "junk", b"\xff")
+        await client.put(NODES.prefix + "junk", b"\xff")
         with capture_logs() as logged:
             async with balancers(store, "n1") as (first,):
                 for value in (b'{"release": 1}', b'{"version": 2}', b"", b"[]", b'{"a": ' + b"[" * 100_000):
-                    await client.put(PREFIX + "junk", value)
-                    await client.put(PREFIX.encode() + b"\xff", value)
-                await client.put(PREFIX + "n2", b'{"version": 1, "pools": {"a": "b"}, "later": 1}')
+                    await client.put(NODES.prefix + "junk", value)
+                    await client.put(NODES.prefix.encode() + b"\xff", value)
+                await client.put(NODES.prefix + "n2", b'{"version": 1, "pools": {"a": "b"}, "later": 1}')
                 await until(lambda: first.sees("n1", "n2"))
-                await client.put(PREFIX + "n2", b"junk")
+                await client.put(NODES.prefix + "n2", b"junk")
                 await until(lambda: first.sees("n1"))
-                await client.put(PREFIX + "junk", b"{}")
+                await client.put(NODES.prefix + "junk", b'{"version": 1}')
                 await until(lambda: first.sees("n1", "junk"))
         complaints = [entry["key"] for entry in logged if entry["event"] == events.KEY_IGNORED]
-        assert sorted(complaints) == [PREFIX + "junk", PREFIX + "n2", PREFIX + "\ufffd"]
+        assert sorted(complaints) == [NODES.prefix + "junk", NODES.prefix + "n2", NODES.prefix + "\ufffd"]
 
     run(scenario)
 
@@ -355,7 +356,7 @@ def test_the_number_of_known_balancers_is_limited() -> None:
             assert len(first.nodes.live) == NODES_MAX
             assert first.nodes.lease is not None
             await first.end()
-        assert [entry["key"] for entry in logged if entry["event"] == events.KEY_IGNORED] == [PREFIX]
+        assert [entry["key"] for entry in logged if entry["event"] == events.KEY_IGNORED] == [NODES.prefix]
 
     run(scenario)
 
@@ -366,7 +367,7 @@ def name_of(number: int) -> str:
 
 async def put_many(client: Coordination, numbers: range) -> None:
     for number in numbers:
-        await client.put(PREFIX + name_of(number), b"{}")
+        await client.put(NODES.prefix + name_of(number), b'{"version": 1}')
 
 
 def test_stopping_without_a_cluster_takes_less_than_a_second() -> None:

@@ -10,20 +10,19 @@ from msgspec.structs import replace
 from structlog.testing import capture_logs
 
 from balancer import __version__
-from balancer.fleet.presence import nodes
+from balancer.fleet.keys import REPORTS
 from balancer.fleet.presence.report import Report
-from balancer.fleet.presence.reports import NOT_REPORTED, PREFIX, TRAFFIC_EVERY, Reports
+from balancer.fleet.presence.reports import NOT_REPORTED, TRAFFIC_EVERY, Reports
 from balancer.telemetry import events
 from tests.unit.fleet.virtual_store import Store, run, until
 
 
 class Balancer:
     def __init__(self, store: Store, name: str, *, embedded: bool = True) -> None:
-        self.link = store.link(name, embedded=embedded)
-        self.nodes = nodes.Nodes(self.link)
-        self.reports = Reports(self.link, self.nodes)
+        keys = store.keys(name, embedded=embedded)
+        self.link, self.nodes = keys.link, keys.nodes
+        self.reports = Reports(keys, self._describe)
         self.report = Report(release="0.9.0", ready=True, fingerprint=name)
-        self.reports.connect(self._describe)
 
     async def _describe(self) -> Report:
         return self.report
@@ -51,7 +50,7 @@ async def running(store: Store, *names: str, embedded: bool = True) -> AsyncIter
 
 
 async def revision(store: Store) -> int:
-    return (await store.client()[0].get_prefix(PREFIX)).header.revision
+    return (await store.client()[0].get_prefix(REPORTS.prefix)).header.revision
 
 
 def test_a_change_is_written_once_and_an_idle_cluster_writes_nothing() -> None:
@@ -105,7 +104,7 @@ def test_an_invalid_report_is_ignored_and_its_owner_repairs_it(value: bytes) -> 
     async def scenario(store: Store) -> None:
         async with running(store, "n1", "n2") as (first, second):
             with capture_logs() as logged:
-                await store.client()[0].put(PREFIX + "n2", value)
+                await store.client()[0].put(REPORTS.prefix + "n2", value)
                 await until(lambda: first.reports.of_live()["n2"] == Report(release=__version__, reason=NOT_REPORTED))
                 await until(lambda: first.knows(second))
             assert {entry["event"] for entry in logged} == {events.KEY_IGNORED}

@@ -19,10 +19,12 @@ from balancer.client.kv import TXN
 from balancer.clock import monotonic
 from balancer.config import model
 from balancer.daemon.privileges.runtime_dir import LIVE_CHANGES, SHARED_CHANGES
+from balancer.fleet import keys
 from balancer.fleet.decisions import upkeep
-from balancer.fleet.decisions.shared_values import CHANGES, OTHERS, Change
+from balancer.fleet.decisions.shared_values import CHANGES, OTHERS
+from balancer.fleet.key_space import ANSWER_WITHIN
 from balancer.fleet.shared import cluster_decisions
-from balancer.fleet.shared.cluster_decisions import ANSWER_WITHIN, VALUE_MAX
+from balancer.fleet.values import Change
 from balancer.telemetry import events
 from balancer.transport.api.http_client import ExchangeError, Response
 from tests.support.daemons.admin_address import file_of
@@ -376,9 +378,9 @@ INVALID_VALUES = [
     b'{"version": 1, "weight": "3"}',
     b'{"version": 1, "drained": 1}',
     b'{"version": 1, "by": 7}',
-    b'{"version": 1, "by": "%s"}' % (b"x" * VALUE_MAX),
-    b"[" * VALUE_MAX,
-    b'{"version": 1, "a": %s' % (b"[" * (VALUE_MAX - 100)),
+    b'{"version": 1, "by": "%s"}' % (b"x" * keys.CHANGES.size),
+    b"[" * keys.CHANGES.size,
+    b'{"version": 1, "a": %s' % (b"[" * (keys.CHANGES.size - 100)),
 ]
 
 
@@ -635,6 +637,7 @@ def test_changes_beyond_the_count_limit_apply_when_other_changes_are_removed(
 ) -> None:
     for module in (cluster_decisions, upkeep):
         monkeypatch.setattr(module, "DECISIONS_MAX", 2)
+    monkeypatch.setitem(vars(keys.CHANGES), "most", 2)
 
     async def scenario(store: Store) -> None:
         for name in "abc":

@@ -21,10 +21,9 @@ class Balancer(deciding_balancer.Balancer):
 
     def __init__(self, store: Store, name: str, folder: Path) -> None:
         super().__init__(store, name, folder)
-        self.nodes = Nodes(self.link)
-        self.drained = DrainedWork(self.link, self.nodes, self.changes)
+        self.nodes = self.keys.nodes
         self.work: dict[tuple[str, str], int] = {}
-        self.drained.connect(lambda pool, backend: self.work.get((pool, backend), 0))
+        self.drained = DrainedWork(self.keys, self.changes, lambda pool, backend: self.work.get((pool, backend), 0))
 
     def elsewhere(self) -> dict[str, int | None]:
         return self.drained.elsewhere("web", "a")

@@ -12,10 +12,13 @@ from balancer.admin.decisions import ENTRIES_MAX
 from balancer.client.errors import RefusedError
 from balancer.client.kv import Operation
 from balancer.cluster.store.errors import Code
+from balancer.cluster.store.requests import Compare
+from balancer.fleet.keys import HISTORY, KNOWN
 from balancer.fleet.presence.nodes import Nodes
 from balancer.fleet.saved.history import History
 from balancer.fleet.shared import history_keys
-from balancer.fleet.shared.history_keys import PREFIX, ClusterHistory, history_put, with_history
+from balancer.fleet.shared.history_keys import ClusterHistory, history_put
+from balancer.fleet.values import Mark
 from tests.support.daemons.saved_files import loaded
 from tests.support.running.virtual_loop import loop_time
 from tests.unit.fleet.virtual_store import Store, run
@@ -25,9 +28,10 @@ ALICE = Author("alice@n1", "kernel update")
 
 class Balancer:
     def __init__(self, store: Store, file: Path) -> None:
-        self.link = store.link("n1")
+        keys = store.keys("n1")
+        self.link = keys.link
         self.local = History(loaded(file))
-        self.cluster = ClusterHistory(self.link, self.local)
+        self.cluster = ClusterHistory(keys, self.local)
 
     async def listed(self) -> list[str]:
         entries, _ = await self.cluster.entries()
@@ -49,9 +53,9 @@ async def running(store: Store, folder: Path) -> AsyncIterator[Balancer]:
 
 
 async def decide(store: Store, what: str) -> int:
-    answer = await store.client()[0].txn([], then=[history_put(ALICE, what)])
+    answer = await store.keys("n2").write(history_put(ALICE, what))
     await asyncio.sleep(2)
-    return answer.header.revision
+    return answer.revision
 
 
 def test_revisions_order_the_entries_also_if_a_clock_runs_backward(
@@ -105,17 +109,17 @@ def test_without_a_majority_the_known_entries_come_at_once(tmp_path: Path) -> No
 
 def test_the_oldest_entries_of_the_cluster_are_deleted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(history_keys, "ENTRIES_MAX", 3)
-    monkeypatch.setattr(history_keys, "_DELETED_AT_ONCE", 2)
+    monkeypatch.setattr(history_keys, "AT_ONCE", 2)
 
     async def scenario(store: Store) -> None:
         for what in "abcdefg":
             await decide(store, what)
-        await store.client()[0].put(f"{PREFIX}x", b"\x1b[2J")
+        await store.client()[0].put(f"{HISTORY.prefix}x", b"\x1b[2J")
         async with running(store, tmp_path) as balancer:
             await asyncio.sleep(5)
             *kept, damaged = await balancer.listed()
             assert kept == ["f", "g"]
-            assert damaged.startswith(f"{PREFIX}x cannot be read")
+            assert damaged.startswith(f"{HISTORY.prefix}x cannot be read")
 
     run(scenario)
 
@@ -136,9 +140,17 @@ def test_the_local_history_is_bounded_and_replaces_a_damaged_file(tmp_path: Path
 
 @pytest.mark.parametrize("code", [Code.PERMISSION_DENIED, Code.RESOURCE_EXHAUSTED])
 def test_a_decision_is_stored_without_an_entry_that_is_refused(code: Code) -> None:
-    async def write(also: Sequence[Operation]) -> str:
-        if also:
-            raise RefusedError(code, "refused")
-        return "stored"
+    async def scenario(store: Store) -> None:
+        keys = store.keys("n1")
+        txn = keys.link.client.txn
 
-    assert asyncio.run(with_history(ALICE, "drain web a", write)) == "stored"
+        async def refusing(compare: Sequence[Compare], then: Sequence[Operation]) -> object:
+            if len(then) > 1:
+                raise RefusedError(code, "refused")
+            return await txn(compare, then=then)
+
+        keys.link.client.txn = refusing
+        outcome = await keys.write(KNOWN.put("n1", Mark()), history_put(ALICE, "drain web a"))
+        assert [*outcome.stored] == [KNOWN.at("n1")]
+
+    run(scenario)

@@ -11,8 +11,9 @@ from structlog.testing import capture_logs
 from balancer.admin.changes import ReloadResult
 from balancer.config import model
 from balancer.config.model.sticky import SHARED_SECRET, Sticky
+from balancer.fleet.keys import SESSIONS
 from balancer.fleet.saved.session_secret import SessionSecret
-from balancer.fleet.shared.shared_session_secret import EVERY, KEY, SharedSessionSecret
+from balancer.fleet.shared.shared_session_secret import EVERY, SharedSessionSecret
 from balancer.telemetry import events
 from tests.support.daemons.saved_files import loaded
 from tests.unit.fleet.virtual_store import Store, run
@@ -29,8 +30,7 @@ class Balancer:
         self.secret = SessionSecret(loaded(place / "session-secret"))
         self.given: list[str] = []
         self.refusals = 0  # the workers refuse this many more attempts
-        self.shared = SharedSessionSecret(store.link(name))
-        self.shared.connect(self.secret, self.reapply)
+        self.shared = SharedSessionSecret(store.keys(name), self.secret, self.reapply)
         self.task = asyncio.ensure_future(self.shared.run())
 
     async def reapply(self) -> ReloadResult:
@@ -52,7 +52,7 @@ def test_balancers_use_the_first_published_secret_and_also_accept_their_own_secr
         of_first, of_second = first.secret.text, second.secret.text
         client, _ = store.client()
         await asyncio.sleep(1)
-        assert await client.get(KEY) is None, "no pool needs a secret yet"
+        assert await client.get(SESSIONS.prefix) is None, "no pool needs a secret yet"
         first.shared.configure(STICKY)
         await asyncio.sleep(1)
         second.shared.configure(STICKY)
@@ -87,7 +87,7 @@ def test_the_workers_get_the_secret_later_if_they_cannot_take_it_now(tmp_path: P
 def test_a_value_that_cannot_be_read_is_reported_once_and_ignored(tmp_path: Path, value: bytes) -> None:
     async def scene(store: Store) -> None:
         client, _ = store.client()
-        await client.put(KEY, value)
+        await client.put(SESSIONS.prefix, value)
         balancer = Balancer(store, "n1", tmp_path)
         before = balancer.secret.text
         balancer.shared.configure(STICKY)

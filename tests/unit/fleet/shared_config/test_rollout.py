@@ -7,11 +7,12 @@ import pytest
 from balancer.admin.authors import Author
 from balancer.admin.shared_config import KEPT, Base, Conflict, Push, PushRequest, base_in, with_base
 from balancer.admin.tokens import Tokens
+from balancer.fleet.keys import HISTORY, PUSH, VERSIONS
 from balancer.fleet.presence.report import Report
-from balancer.fleet.shared import history_keys
+from balancer.fleet.protection import Keyring
 from balancer.fleet.shared_config.orders import Order, Verdict, shortened
 from balancer.fleet.shared_config.rollout import Balancers, Rollout
-from balancer.fleet.shared_config.stored_versions import HISTORIES, PUSH
+from balancer.fleet.shared_config.stored_versions import StoredVersions
 from tests.unit.fleet.virtual_store import Store, run
 
 TOKEN = "0123456789abcdef" * 2
@@ -21,7 +22,8 @@ class Cluster:
     """`verdicts` has the answer of each running balancer. With None, the balancer stops when it is asked."""
 
     def __init__(self, store: Store, **verdicts: Verdict | None) -> None:
-        self.client, _ = store.client()
+        self.stored = StoredVersions(store.keys("n1"), Keyring(Tokens(TOKEN)))
+        self.client = self.stored.client
         self.verdicts = verdicts
         self.known = set(verdicts)
         self.unreached: list[str] = []
@@ -39,8 +41,8 @@ class Cluster:
             ask=self._ask,
         )
         request = PushRequest(name="site", text=text, **options)
-        rollout = Rollout(request, self.client, balancers, author=Author("alice@n1", "a ban"), base=base, known=None)
-        await rollout.run(Tokens(TOKEN))
+        rollout = Rollout(request, self.stored, balancers, author=Author("alice@n1", "a ban"), base=base, known=None)
+        await rollout.run()
         return rollout.push
 
 
@@ -106,7 +108,7 @@ def test_a_push_that_was_overtaken_stores_nothing() -> None:
         slow = Cluster(store, n1=Verdict(), n2=Verdict(), n3=Verdict())
         overtaken = asyncio.create_task(slow.push("slow", first))
         await asyncio.sleep(0.5)
-        await cluster.client.delete(PUSH)
+        await cluster.client.delete(PUSH.prefix)
         assert (await cluster.push("quick", first)).stored.number == 2
         assert ((await overtaken).result, overtaken.result().stored) == ("rolled_back", None)
 
@@ -117,9 +119,9 @@ def test_a_new_version_and_its_entry_in_the_history_have_one_revision() -> None:
     async def scenario(store: Store) -> None:
         cluster = Cluster(store, n1=Verdict())
         await cluster.push()
-        version = await cluster.client.get(HISTORIES + "site")
+        version = await cluster.client.get(VERSIONS.prefix + "site")
         await cluster.push()
-        (entry,) = (await cluster.client.get_prefix(history_keys.PREFIX)).kvs
+        (entry,) = (await cluster.client.get_prefix(HISTORY.prefix)).kvs
         assert entry.mod_revision == version.mod_revision
         assert b"config push site: version 1" in entry.value
 

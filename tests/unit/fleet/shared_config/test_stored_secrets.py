@@ -15,28 +15,32 @@ from balancer.admin.tokens import Tokens
 from balancer.config.reading.shared_parts import SECRETS
 from balancer.credentials.cluster_token import ClusterToken
 from balancer.disk.saved_json import UnreadableJsonError
+from balancer.fleet import keys
+from balancer.fleet.protection import Keyring
+from balancer.fleet.renewal import Renewal
 from balancer.fleet.saved.saved_shared import Copy
 from balancer.fleet.shared_config.orders import Order, Verdict
 from balancer.fleet.shared_config.rollout import Balancers, Rollout
 from balancer.fleet.shared_config.secret_changes import changed_text, check_certificates, validate
 from balancer.fleet.shared_config.secret_text import secrets_in
-from balancer.fleet.shared_config.stored_secrets import PREFIX, StoredSecrets, seal_again
-from balancer.fleet.shared_config.stored_versions import history_in
+from balancer.fleet.shared_config.stored_secrets import StoredSecrets
 from tests.support.network.certificates import authority, issued
-from tests.unit.fleet.virtual_store import Store, run
+from tests.unit.fleet.virtual_store import Store, run, watching
 
 SIGNERS = Tokens("0123456789abcdef" * 2)
+PREFIX = keys.SECRETS.prefix
 OLD, BOTH, NEW = ClusterToken(("old",)), ClusterToken(("new", "old")), ClusterToken(("new",))
 
 
 class Cluster:
     def __init__(self, store: Store) -> None:
-        self.client, _ = store.client()
+        self.keys = store.keys("n1")
+        self.client = self.keys.link.client
         self.known: Copy | None = None
         self.seen: list[bytes] = []  # all values, also those of running pushes
 
     def stored(self, token: ClusterToken = OLD) -> StoredSecrets:
-        return StoredSecrets(self.client, token, self.known.text if self.known else "")
+        return StoredSecrets(self.keys, Keyring(SIGNERS, token), self.known.text if self.known else "")
 
     async def _ask(self, _name: str, order: Order) -> Verdict:
         self.seen += [each.value for each in (await self.client.get_prefix("/")).kvs]
@@ -55,20 +59,19 @@ class Cluster:
         )
         rollout = Rollout(
             PushRequest(name=SECRETS, text=text),
-            self.client,
+            self.stored(),
             balancers,
             author=Author("ann", ""),
             base=Base(0, self.known.history[-1].digest if self.known else ""),
             known=self.known,
-            stored=self.stored(),
         )
-        await rollout.run(SIGNERS)
+        await rollout.run()
         self.known = await self.read()
         return rollout.push
 
     async def read(self, token: ClusterToken = OLD) -> Copy:
         snapshot = await self.stored().snapshot()
-        history = history_in(snapshot.histories[SECRETS], SIGNERS)
+        history = self.stored().history_in(snapshot.histories[SECRETS])
         return Copy(history, await self.stored(token).text(SECRETS, history[-1], snapshot.revision))
 
     @property
@@ -122,8 +125,8 @@ def test_a_rotation_encrypts_all_again_without_a_new_version() -> None:
     async def scenario(store: Store) -> None:
         cluster = Cluster(store)
         await cluster.change(a=b"1", b=b"2")
-        watch = SimpleNamespace(current=BOTH)
-        assert [await seal_again(cluster.client, watch) for _ in range(2)] == [2, 0]
+        renewal = Renewal(store.keys("n1", token=watching(*BOTH.tokens)))
+        assert [await renewal.renew() for _ in range(2)] == [2, 0]
         assert await cluster.read(NEW) == cluster.known
         with pytest.raises(UnreadableJsonError):
             await cluster.read(OLD)

@@ -102,7 +102,6 @@ class Balancer:
     async def _run(self) -> None:
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self.discovery.run(in_charge(lambda _: self.reapply())))
-            tasks.create_task(self.discovery.watch())
             tasks.create_task(self.found.run(lambda _: self.reapply()))
 
     async def end(self) -> None:
