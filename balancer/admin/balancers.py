@@ -24,6 +24,7 @@ class BalancerStatus(msgspec.Struct, frozen=True, kw_only=True):
     problems: tuple[str, ...] = ()
     problems_total: int | None = None
     causes: tuple[str, ...] = ()  # its problems in words
+    local_decisions: tuple[str, ...] = ()
 
 
 class Balancers(msgspec.Struct, frozen=True, kw_only=True):

@@ -45,6 +45,7 @@ _ACTIONS = frozenset(
         *(events.DAEMON_STARTED, events.UPGRADE_BEGAN, events.UPGRADE_FAILED, events.STEPPED_DOWN, events.RELOADED),
         *(events.BACKEND_WEIGHT_SET, events.BACKEND_DRAIN_BEGAN, events.BACKEND_DRAIN_ENDED, events.CHANGE_TAKEN),
         *(events.LIVE_CHANGE_ENDED, events.CACHE_PURGED, events.LISTENER_OPENED, events.LISTENER_CLOSED),
+        *(events.RESTRICTION_BEGAN, events.RESTRICTION_ENDED),
     )
 )
 

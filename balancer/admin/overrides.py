@@ -13,10 +13,17 @@ class Override(msgspec.Struct, frozen=True):
     remedy: str
     aim: str = "go back"  # of the remedy; "back" is always what served just before
     differs: bool = True  # False for a block, of which the file says nothing
+    kind: str = ""  # of the decision; "" for a deployment, or an exception from the cluster's decision
+    name: str = ""  # of its backend, network or route
+    until: str | None = None  # RFC 3339
+    is_local: bool = False
+
+    @property
+    def words(self) -> str:
+        return f"pool {self.pool}: {self.text}" if self.pool else self.text
 
     def __str__(self) -> str:
-        text = f"pool {self.pool}: {self.text}" if self.pool else self.text
-        return f"{'differs from the file' if self.differs else 'in force'}: {text}. To {self.aim}: {self.remedy}"
+        return f"{'differs from the file' if self.differs else 'in force'}: {self.words}. To {self.aim}: {self.remedy}"
 
 
 def command(*words: str) -> str:

@@ -14,6 +14,7 @@ from balancer.admin import health_words
 from balancer.admin.cache import CacheStatus
 from balancer.admin.health_words import PROBLEM, Health, Tone
 from balancer.admin.listener_status import Http3Status, UdpStatus
+from balancer.admin.overrides import Override
 from balancer.admin.problems.kinds import Problem
 from balancer.admin.status import CHECKING, MIXED, PARTLY, UNCHECKED, UP, BackendStatus, Lately, PoolStatus
 from balancer.admin.traffic import Part, Tallies, Tally
@@ -81,6 +82,11 @@ class Overview(msgspec.Struct, frozen=True, kw_only=True):
     refresh_s: float
     problems: list[Problem]
     problems_total: int
+    decisions: list[Override] = []  # the first PROBLEMS_MAX, with maintenance first and blocks last
+    decisions_total: int = 0
+    routes_in_maintenance: int = 0
+    blocks: int = 0
+    waits_for_cluster: bool = False
     checking: int = 0  # the backends that wait for their first health check
     last_minute: Lately = Lately()  # all requests, also those without a route or pool
     listeners: Rows
@@ -93,7 +99,7 @@ class Overview(msgspec.Struct, frozen=True, kw_only=True):
 class Selection(msgspec.Struct, frozen=True, kw_only=True):
     """Selects the rows of an overview: only rows whose names contain `match`, and at most `limit` of each kind.
 
-    For a backend, `match` is also compared with the names of its pools, and with the backend's name in each pool.
+    For a backend, `match` is also compared with the names of its pools, and with its name and state in each pool.
     """
 
     match: str = ""
@@ -123,11 +129,17 @@ class Tables:
         filled = (msgspec.structs.replace(row, udp=by_name.get(row.name), http3=uses.get(row.name)) for row in rows)
         return await self._rows("listener", filled)
 
-    async def routes(self, config: Config, summary: Callable[[Route], tuple[str, str]]) -> Rows:
-        """`summary` returns the rule and the action of a route in words."""
+    async def routes(
+        self, config: Config, summary: Callable[[Route], tuple[str, str]], closed: Collection[str]
+    ) -> Rows:
+        """`summary` returns the rule and the action of a route in words. Those in `closed` are in maintenance."""
         troubled = {part.route for part in self._affected}
         by_name = {each.name: each for each in config.routes}
-        chosen, rows = await self._rows("route", self._named(by_name, troubled)), []
+        marked = (
+            msgspec.structs.replace(row, health="maintenance", tone="warning") if row.name in closed else row
+            for row in self._named(by_name, troubled)
+        )
+        chosen, rows = await self._rows("route", marked), []
         for place, row in enumerate(chosen.rows, start=1):
             rule, action = summary(by_name[row.name])
             rows.append(msgspec.structs.replace(row, rule=rule, action=action))
@@ -150,7 +162,7 @@ class Tables:
         rows = (
             _backend_row(address, uses, troubled=any((pool.name, each.name) in troubled for pool, each in uses))
             for address, uses in by_address.items()
-            if self._matches(address) or any(self._matches(pool.name, each.name) for pool, each in uses)
+            if self._matches(address) or any(self._matches(pool.name, *_words_of(each)) for pool, each in uses)
         )
         chosen, shown = await self._rows("backend", rows), []
         working = {pool.name: sum(map(_works, pool.backends)) for pool in pools}
@@ -191,7 +203,7 @@ class Tables:
 
 
 _RANKS: dict[Order, Callable[[Row, Tally], float | str]] = {
-    "problems": lambda row, tally: -(2 * (row.tone == "bad") + row.troubled),
+    "problems": lambda row, tally: -(4 * (row.tone == "bad") + 2 * row.troubled + _is_decided(row)),
     "name": lambda row, tally: row.name.casefold(),
     "requests": lambda row, tally: -tally.requests,
     "errors": lambda row, tally: -tally.errors,
@@ -226,6 +238,14 @@ def _backend_row(address: str, uses: Sequence[tuple[PoolStatus, BackendStatus]],
         in_flight=sum(each.backend.in_flight for each in entries),
         entries=entries,
     )
+
+
+def _words_of(backend: BackendStatus) -> tuple[str, ...]:
+    return backend.name, backend.health, "drained" if backend.drained else ""
+
+
+def _is_decided(row: Row) -> bool:
+    return row.health == "maintenance" or any(each.backend.drained or each.backend.weight_by for each in row.entries)
 
 
 def _works(backend: BackendStatus) -> bool:

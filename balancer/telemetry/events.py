@@ -252,6 +252,10 @@ DEPLOYMENT_TAKEN = _event(
     "backends",
     "in_use",
 )
+RESTRICTION_BEGAN = _event("live.restriction_began", "An operator began a local block or maintenance.", "decision")
+RESTRICTION_ENDED = _event(
+    "live.restriction_ended", "A block or maintenance has run out, or an operator ended a local one.", "decision"
+)
 LIVE_CHANGE_ENDED = _event(
     "live.change_ended",
     "An edit of the configuration file ended a deployment, an added backend, a live weight or a drain.",

@@ -13,6 +13,7 @@ export class BackendDialog {
   #address = "";
   #entries = [];
   #opening = 0; // counts the openings, so that a late answer is not taken for one about the present backend
+  #drained = new Set(); // the pools that this opening has drained, which a refresh may not have shown yet
   #busy = false;
   #changed;
 
@@ -38,13 +39,20 @@ export class BackendDialog {
     show(byId("backend-title"), `Backend ${row.name}`);
     show(byId("backend-pool"), options, all);
     this.#opening++;
+    this.#drained.clear();
     this.#busy = false;
-    const drained = row.entries.findIndex(({ backend }) => backend.drained);
-    const weighted = row.entries.findIndex(({ backend }) => backend.weight_by);
-    byId("backend-pool").selectedIndex = drained >= 0 ? drained : Math.max(weighted, 0);
+    const drained = row.entries.filter(({ backend }) => backend.drained);
+    const first = drained[0] ?? row.entries.find(({ backend }) => backend.weight_by) ?? row.entries[0];
+    byId("backend-pool").value = drained.length > 1 ? ALL : row.entries.indexOf(first);
     byId("pool-label").hidden = !all;
     byId("everywhere-label").hidden = !hasCluster;
     this.#fill();
+    byId("backend-dialog").showModal();
+  }
+
+  /** Come back with the same choices after the page has asked for the token. */
+  reopen() {
+    show(byId("backend-result"), element("p", {}, "The token is accepted. Nothing was changed yet, so choose again."));
     byId("backend-dialog").showModal();
   }
 
@@ -60,6 +68,10 @@ export class BackendDialog {
   #chosen() {
     const { value } = byId("backend-pool");
     return value === ALL ? this.#entries : [this.#entries[value]];
+  }
+
+  #mayBeDrained(pool, backend) {
+    return backend.drained || Object.keys(backend.drained_addresses).length > 0 || this.#drained.has(pool);
   }
 
   #fill() {
@@ -110,7 +122,11 @@ export class BackendDialog {
         failed = failure(withCode(`${backend.name} in pool ${pool}: ${forDialog(error.message)}.${unknown}`));
         break;
       }
-      const sentence = `${backend.name} ${done} in pool ${pool}${body.cluster ? ", at all balancers" : ""}.`;
+      const wasIdle = fields.state === "active" && !body.cluster && !this.#mayBeDrained(pool, backend);
+      const result = wasIdle ? "was not drained" : done;
+      if (fields.state === "drain") this.#drained.add(pool);
+      else if (fields.state) this.#drained.delete(pool);
+      const sentence = `${backend.name} ${result} in pool ${pool}${body.cluster ? ", at all balancers" : ""}.`;
       lines.push(element("p", {}, sentence), (answer.notes ?? []).map((note) => warning(forDialog(note))));
     }
     if (opening === this.#opening) {

@@ -10,7 +10,7 @@ import { badge, failure, number } from "./texts.js";
  */
 export function showCluster(cluster, balancers, error) {
   const section = byId("cluster");
-  section.hidden = !cluster.enabled && !error;
+  section.hidden = byId("cluster-link").hidden = !cluster.enabled && !error;
   const title = element("h2", { id: "cluster-title" }, "Cluster");
   show(
     section,
@@ -37,7 +37,7 @@ function members(cluster, { balancers = [] }) {
   const missing = balancers.filter((row) => row.state === "missing").map((row) => row.name);
   const items = cluster.members.map(({ name, leader, learner }) => {
     const role = leader ? " leader" : learner && " learner";
-    const mark = cluster.embedded && cluster.reached && missing.includes(name) && [" ", badge("missing", "bad")];
+    const mark = cluster.embedded && missing.includes(name) && [" ", badge("missing", "bad")];
     return element("li", { key: name }, name, role && element("span", { class: "quiet" }, role), mark);
   });
   return part("members", cluster.reached ? "Members" : "Members, as last known", items, "unknown");

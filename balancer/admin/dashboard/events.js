@@ -76,13 +76,19 @@ function item(event) {
       event.tone !== "plain" && element("span", { class: "spoken" }, event.tone === "bad" ? " (error)" : " (warning)"),
       ` ${event.place}`,
       event.count > 1 && element("p", { class: "repeats" }, repeats),
-      element("p", { class: "quiet" }, details(event.fields).join(" · ") || withCode(event.meaning)),
+      lines(event).map((line) => element("p", { class: "quiet" }, withCode(line))),
     ),
   );
 }
 
+function lines({ fields, meaning }) {
+  return fields.overrides ?? [details(fields).join(" · ") || meaning];
+}
+
 function details(fields) {
-  const leftOut = [...PLACES, "compiled_parts", fields.evidence && "cause"]; // the evidence has the cause in words
+  // `evidence` and `decision` say in words what some other fields have.
+  const worded = [fields.evidence && "cause", ...(fields.decision ? ["weight", "drained"] : [])];
+  const leftOut = [...PLACES, "compiled_parts", ...worded];
   const isKnown = (name, value) => leftOut.includes(name) || value === fields.backend;
   return Object.entries(fields)
     .filter(([name, value]) => !isKnown(name, value) && String(value ?? "") !== "")
@@ -90,7 +96,8 @@ function details(fields) {
       if (name === "version") return `version ${shortVersion(String(value))}`;
       const words = name.replace(/_ms$/, "").replaceAll("_", " ");
       if (Array.isArray(value)) return `${words}: ${value.join("; ")}`;
-      if (name === "evidence" || name === "address") return value;
+      if (["evidence", "address", "decision", "change"].includes(name)) return value;
+      if (typeof value === "boolean") return `${words}: ${value ? "yes" : "no"}`;
       return `${words} ${name.endsWith("_ms") ? duration(value) : name === "per_second" ? number(value) : value}`;
     });
 }

@@ -6,6 +6,7 @@ import { forgetToken, hasToken, keepToken, outcomeOf, read, refusals, takeTokenF
 import { BackendDialog } from "./backend_dialog.js";
 import { showCache } from "./cache.js";
 import { showCluster } from "./cluster.js";
+import { showDecisions } from "./decisions.js";
 import { byId, element, show } from "./elements.js";
 import { eventsOf, showEvents } from "./events.js";
 import { History } from "./history.js";
@@ -35,6 +36,8 @@ let largeRow = ALL_TRAFFIC; // the row that the large plots show
 let cursor = null;
 let paused = false;
 let asksForToken = false; // the form is open
+let isTokenUntried = false; // the daemon has not answered since the token was entered
+let interrupted = null; // the dialog that the form has closed
 
 // ---- refreshing
 
@@ -69,6 +72,7 @@ function refreshIn(ms) {
 }
 
 async function fetchAll() {
+  if (isTokenUntried) await checkToken();
   const selection = { match: byId("match").value.trim(), sort: byId("sort").value, limit: byId("limit").value };
   const { answer, error } = await outcomeOf(read("overview", selection));
   errors.overview = error;
@@ -78,7 +82,7 @@ async function fetchAll() {
   }
   if (needsToken()) forgetData();
   showState();
-  if (error) return;
+  if (error) return cluster.enabled && showCluster(cluster, balancers, error);
   showTraffic();
   fetchCluster();
   await Promise.all([fetchEvents(), fetchHistory()]);
@@ -91,6 +95,7 @@ function forgetData() {
   showEvents(events, eventsTotal);
   showCluster(cluster, balancers);
   show(byId("daemon"));
+  show(byId("announcement"));
   show(byId("updated"));
 }
 
@@ -116,7 +121,8 @@ async function fetchCluster() {
   askingCluster = false;
   cluster = answer ?? cluster;
   balancers = rows.answer ?? balancers;
-  showCluster(cluster, balancers, error ?? rows.error);
+  showCluster(cluster, balancers, error ?? rows.error ?? (cluster.enabled && errors.overview));
+  showTop();
 }
 
 // ---- showing
@@ -138,12 +144,18 @@ function showState() {
   const version = element("span", { title: overview.version }, shortVersion(overview.version));
   show(byId("daemon"), `${location.host} · version `, version, ` · generation ${overview.generation}`);
   show(byId("updated"), `as of ${clock(Date.parse(overview.time))}`);
-  showProblems(overview, isStale);
+  showTop();
   showCache(overview.cache);
   // A screen reader reads this text when it changes. So it must not contain traffic figures.
   const [first] = overview.problems;
   show(byId("announcement"), !isStale && (first ? `${state}. The first is at ${placeOf(first)}.` : state));
   backendDialog.update(overview.backends.rows);
+}
+
+function showTop() {
+  if (!overview) return;
+  showProblems(overview, Boolean(errors.overview), cluster.enabled);
+  showDecisions(overview, balancers);
 }
 
 function notice() {
@@ -170,7 +182,8 @@ function showTokenForm() {
 function askForToken() {
   if (hasToken()) show(byId("token-refused"), "The daemon has refused the token.");
   forgetToken();
-  for (const dialog of document.querySelectorAll("dialog")) dialog.close();
+  interrupted = document.querySelector("dialog[open]") ?? interrupted;
+  interrupted?.close();
   asksForToken = true;
   showTokenForm();
   byId("token").focus();
@@ -182,11 +195,21 @@ function closeTokenForm() {
   showTokenForm();
 }
 
-/** Without a written token, the daemon shows its data to everybody. So only a closed path reveals a wrong token. */
-async function tryToken() {
+function tryToken() {
   closeTokenForm();
-  await outcomeOf(read("process"));
+  isTokenUntried = true;
   refresh();
+}
+
+/** Without a written token, the daemon shows its data to everybody. So only a closed path reveals a wrong token. */
+async function checkToken() {
+  isTokenUntried = false;
+  const { error } = await outcomeOf(read("process"));
+  if (error && !error.code) isTokenUntried = hasToken();
+  if (error) return;
+  if (interrupted === byId("backend-dialog")) backendDialog.reopen();
+  else if (interrupted) byId("reload").click();
+  interrupted = null;
 }
 
 function showTraffic() {
@@ -221,7 +244,10 @@ byId("token-form").onsubmit = (event) => {
   tryToken();
 };
 byId("enter-token").onclick = askForToken;
-byId("close-token").onclick = closeTokenForm;
+byId("close-token").onclick = () => {
+  interrupted = null;
+  closeTokenForm();
+};
 refusals.addEventListener("token_required", askForToken);
 addEventListener("hashchange", () => takeTokenFromAddress() && tryToken());
 byId("forget-token").onclick = () => {
@@ -262,7 +288,7 @@ byId("events").onpointermove = ({ target }) => pointAt(Number(target.closest("li
 byId("timeline").onpointerleave = byId("events").onpointerleave = () => pointAt(null);
 addEventListener("resize", () => {
   if (!overview) return;
-  showProblems(overview, Boolean(errors.overview));
+  showTop();
   showLargePlots();
 });
 document.addEventListener("visibilitychange", () => needsToken() || refreshIn(0));

@@ -11,13 +11,23 @@ const openMax = () => (matchMedia("(max-width: 700px)").matches ? 2 : 4);
 const NAMES_MAX = 3;
 
 /** Sum up an overview in a few words, with the other balancers that its problems are about. */
-export function headline({ problems, problems_total: total, checking }) {
-  if (!total) return checking ? `Checking ${counted(checking, "backend")}` : "All is well";
+export function headline(overview) {
+  const { problems, problems_total: total } = overview;
+  if (!total) return withoutProblems(overview).text;
   const others = [...new Set(problems.flatMap((problem) => problem.balancers))];
   if (!others.length) return counted(total, "problem");
   const more = others.length > NAMES_MAX ? ` and ${number(others.length - NAMES_MAX)} more` : "";
   const also = problems.every((problem) => problem.balancers.length) ? "" : ", also";
   return `${counted(total, "problem")}${also} at ${others.slice(0, NAMES_MAX).join(", ")}${more}`;
+}
+
+/** Requests that a block or a maintenance refuses are no failures, but the page must not call that state well. */
+function withoutProblems({ checking, waits_for_cluster: waits, routes_in_maintenance: closed, blocks }) {
+  const refusing = [closed && `${counted(closed, "route")} in maintenance`, blocks && counted(blocks, "block")];
+  if (closed || blocks) return { text: refusing.filter(Boolean).join(", "), tone: closed ? "warning" : "plain" };
+  if (waits) return { text: "Waiting for the cluster", tone: "plain" };
+  if (checking) return { text: `Checking ${counted(checking, "backend")}`, tone: "plain" };
+  return { text: "All is well", tone: "good" };
 }
 
 /** Return the names of the affected parts, as `Problem.place` does in the daemon. */
@@ -29,12 +39,13 @@ export function placeOf(problem) {
 }
 
 /** `isStale` is true if the overview is old. The page must then not claim that all is well. */
-export function showProblems(overview, isStale) {
+export function showProblems(overview, isStale, hasCluster) {
   const { problems, problems_total: total, time, last_minute: minute } = overview;
   const items = problems.map((problem) => item(problem, Date.parse(time)));
   const [section, open] = [byId("problems"), openMax()];
-  const totals = `Last minute: ${counted(minute.requests, "request")}, ${number(minute.errors)} failed`;
-  section.className = `card ${total ? "bad" : isStale || overview.checking ? "plain" : "good"}`;
+  const scope = hasCluster ? " at this balancer" : "";
+  const totals = `Last minute${scope}: ${counted(minute.requests, "request")}, ${number(minute.errors)} failed`;
+  section.className = `card ${total ? "bad" : isStale ? "plain" : withoutProblems(overview).tone}`;
   show(
     section,
     element(

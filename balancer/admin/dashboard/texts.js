@@ -8,6 +8,7 @@ const SECONDS = new Intl.DateTimeFormat("en-GB", { timeStyle: "medium" });
 const MINUTES = new Intl.DateTimeFormat("en-GB", { timeStyle: "short" });
 const DAYS = new Intl.DateTimeFormat("en-GB", { dateStyle: "medium", timeStyle: "short" });
 const DAY_MS = 86_400_000;
+const TIME_UNITS = [[DAY_MS, "day"], [3_600_000, "hour"], [60_000, "minute"], [1000, "second"]];
 const BYTE_UNITS = ["B", "kB", "MB", "GB"];
 
 /** Format a number with three significant digits. Digits before the decimal point are never dropped. */
@@ -22,6 +23,11 @@ export function duration(ms) {
   return ms < 1000 ? `${number(ms)} ms` : `${number(ms / 1000)} s`;
 }
 
+export function timeLeft(ms) {
+  const [size, unit] = TIME_UNITS.find(([each]) => ms >= 2 * each) ?? TIME_UNITS.at(-1);
+  return counted(Math.max(Math.round(ms / size), 0), unit);
+}
+
 export function bytes(count) {
   const power = Math.min(Math.floor(Math.log10(Math.max(count, 1)) / 3), BYTE_UNITS.length - 1);
   return `${number(power ? count / 1000 ** power : Math.round(count))} ${BYTE_UNITS[power]}`;
@@ -33,7 +39,7 @@ export const nameOf = ({ pool, backend }) => (backend.name === backend.address ?
 // These functions take times in milliseconds since 1970.
 export const clock = (time) => SECONDS.format(time);
 export const minute = (time) => MINUTES.format(time);
-export const moment = (time, now) => (now - time < DAY_MS ? SECONDS : DAYS).format(time);
+export const moment = (time, now) => (Math.abs(now - time) < DAY_MS ? SECONDS : DAYS).format(time);
 
 /** Show the words between two backticks as code. A single backtick stays, because texts can quote backends. */
 export const withCode = (text) =>

@@ -19,6 +19,7 @@ from balancer.admin.coordination import CoordinationStatus
 from balancer.admin.http3_listeners import Http3Listeners
 from balancer.admin.kept_requests import KeptRequests
 from balancer.admin.listener_status import Http3Status, UdpStatus
+from balancer.admin.overrides import Override
 from balancer.admin.pool_statuses import (
     MEDIAN_OF,
     PoolFacts,
@@ -244,6 +245,13 @@ class AdminView:
 
     def backends(self) -> list[ResolvedBackend]:
         return [backend for pool in self._by_pool.values() for backend in pool]
+
+    def overrides(self) -> list[Override]:
+        return self._operator.overrides()
+
+    @property
+    def waits_for_cluster(self) -> bool:
+        return self._parts is not None and bool(self._parts.membership.obstacle)
 
     def reload_ended(self, result: ReloadResult) -> None:
         """Count a reload. If the file was refused, keep the reason, which the status shows."""

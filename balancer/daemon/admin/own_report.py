@@ -30,6 +30,7 @@ class OwnReport:
         self._cluster = cluster
         self._served = served
         self._traffic = Lately()
+        self._local: list[str] = []  # the decisions for this balancer alone
         self._measured_at = -inf
         self._measured_with: dict[str, int] = {}  # the shared versions
         self._reported: Sequence[Problem] | None = None  # the problems from which `_incidents` were made
@@ -63,6 +64,7 @@ class OwnReport:
             errors_per_second=_rounded(traffic.errors / traffic.seconds),
             problems=tuple(named[:PROBLEMS_MAX]),
             problems_total=len(named),
+            local_decisions=tuple(self._local),
             incidents=incidents,
             covered=covered,
             servers="" if cluster.follower.is_on_trial() else servers,
@@ -75,6 +77,9 @@ class OwnReport:
     async def _measure_now(self) -> None:
         self._measured_at = monotonic()
         self._traffic = await self._view.last_minute()
+        self._local = [each.words[:TEXT_MAX] for each in self._view.overrides() if each.is_local]
+        if (more := len(self._local) - PROBLEMS_MAX + 1) > 1:
+            self._local[-more:] = [f"and {more:,} more"]
         shared = self._versions()
         if self._view.problem_view.is_due() or shared != self._measured_with:
             await self._view.survey()

@@ -23,7 +23,11 @@ from balancer.daemon.saved_state.applied_decisions import AppliedDecisions
 from balancer.daemon.workers.worker_slots import Workers
 from balancer.fleet.decisions.decision import Decision
 from balancer.protocols.http1.mapped_addresses import plain_network
+from balancer.telemetry import events
+from balancer.telemetry.logs import get_logger
 from balancer.transport.api.http_server import Request, Response
+
+log = get_logger()
 
 IN_FORCE_MAX: Final = 1000  # each worker builds its table of networks on its event loop
 SECONDS_MAX: Final = 365 * 86400
@@ -49,6 +53,8 @@ class RestrictionRequests:
         self._publish()
 
     def _publish(self) -> None:
+        for words in self._run_out():
+            log.info(events.RESTRICTION_ENDED, decision=words)
         blocks, routes, networks = {}, {}, {}
         live = self._live.changes
         restrictions = live.restrictions(0.0)
@@ -72,6 +78,13 @@ class RestrictionRequests:
         if self._live.changes.restrictions(0.0):
             self._clock_check = asyncio.get_running_loop().call_later(_CLOCK_CHECK, self._check_clock)
             self._live.count_down()
+        if self._run_out():
+            self._publish()
+
+    def _run_out(self) -> list[str]:
+        published, now = self._workers.restrictions, monotonic()
+        ends = {"block": published.blocks, "maintenance": published.routes}
+        return [f"the {kind} of {name}" for kind, each in ends.items() for name, end in each.items() if end <= now]
 
     async def _list(self, request: Request) -> Response:
         self._live.count_down()
@@ -91,6 +104,11 @@ class RestrictionRequests:
             decision = replace(decision, route=self._live.routes.mark(name))
         outcome = await self._operator.decide(decision, everywhere=order.everywhere, author=author_of(request))
         self._publish()
+        if not outcome.everywhere:  # the cluster's part logs the others
+            log.info(
+                events.RESTRICTION_ENDED if order.end else events.RESTRICTION_BEGAN,
+                decision=f"the {order.kind} of {name}",
+            )
         await self._workers.until_responsive()  # a worker reads its messages in order
         return json_response(_decided(decision, outcome.everywhere, outcome.notes))
 

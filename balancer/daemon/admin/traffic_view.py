@@ -118,6 +118,8 @@ class TrafficView(Part):
             problems = problems_without_values(problems)
         seconds = round(view.traffic.attempts.seconds(monotonic()), 1)
         tables = Tables(problems, tallies, seconds, selection)
+        decisions = sorted(view.overrides(), key=lambda each: (each.kind != "maintenance", each.kind == "block"))
+        closed = {each.name for each in decisions if each.kind == "maintenance"}
         overview = Overview(
             time=time_text(wall()),
             version=__version__,
@@ -125,10 +127,15 @@ class TrafficView(Part):
             refresh_s=refresh_seconds(config),
             problems=problems[:PROBLEMS_MAX],
             problems_total=len(problems),
+            decisions=decisions[:PROBLEMS_MAX],
+            decisions_total=len(decisions),
+            routes_in_maintenance=len(closed),
+            blocks=sum(each.kind == "block" for each in decisions),
+            waits_for_cluster=view.waits_for_cluster,
             checking=sum(each.state == CHECKING for pool in pools for each in pool.backends),
             last_minute=total(tallies["listener"].values()).lately(seconds),
             listeners=await tables.listeners(config, view.udp_listeners(), view.http3_listeners()),
-            routes=await tables.routes(config, partial(_summary, values=values)),
+            routes=await tables.routes(config, partial(_summary, values=values), closed),
             pools=await tables.pools(pools),
             backends=await tables.backends(pools, view.is_cluster_wide),
             cache=view.cache_status(),

@@ -53,7 +53,15 @@ def overrides(live: DecisionRecord, file: Mapping[str, model.Pool], now: float) 
     for decision in _listed(live, now):
         title = f"backend {decision.name}" if decision.pool else decision.title
         remedy = way_back(decision, live) if decision.is_on else _repetition(live.of_cluster[decision.subject], now)
-        override = Override(decision.pool, f"{title}: {_described(decision, live)}", remedy)
+        override = Override(
+            decision.pool,
+            f"{title}: {_described(decision, live)}",
+            remedy,
+            kind=decision.kind if decision.is_on else "",
+            name=decision.name,
+            until=None if decision.until is None else time_text(decision.until),
+            is_local=not decision.is_shared,
+        )
         if decision.kind == "block":
             override = replace(override, aim="end it" if decision.is_on else "block it here too", differs=False)
         yield override

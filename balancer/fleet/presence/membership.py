@@ -303,7 +303,9 @@ def _without_report(member: MemberConnections) -> Problem:
 
 
 def _lost(reasons: dict[str, str], total: int, remedy: str = "") -> Problem:
-    text = f"it has lost {', '.join(reasons)} ({len(reasons)} of {total} members), but still has a majority"
+    text = f"it has lost {', '.join(reasons)} ({len(reasons)} of {total} members)"
+    if 2 * len(reasons) < total:  # otherwise the leader has not noticed it yet, or some of them have no vote
+        text += ", but still has a majority"
     return problem_kinds.MEMBER_LOST.problem(text, remedy=remedy, details=_lines(reasons))
 
 

@@ -31,6 +31,7 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     - `shared`: for each shared configuration that it includes, the version in use, or 0 for none.
     - `per_second`, `errors_per_second`: all requests of the last minute, and the failed ones.
     - `problems`: the place and kind of its first problems. `problems_total` counts all of them.
+    - `local_decisions`: what operators have decided for this balancer alone, in words.
     - `incidents`: its problems by their ids (`incidents`).
     - `covered`: the ids of its further problems, such as those that another one explains.
     - `servers`: a digest of the servers that its pools use (`releases`), or "" if they cannot be compared now.
@@ -48,6 +49,7 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     errors_per_second: _Rate = 0.0
     problems: Annotated[tuple[_Text, ...], msgspec.Meta(max_length=PROBLEMS_MAX)] = ()
     problems_total: _Count = 0
+    local_decisions: Annotated[tuple[_Text, ...], msgspec.Meta(max_length=PROBLEMS_MAX)] = ()
     incidents: dict[_Text, Problem | None] = {}
     covered: tuple[_Text, ...] = ()
     servers: _Text = ""

@@ -44,6 +44,9 @@ class Roster:
         await self._read_known()
         link = self._link
         live = self._reports.of_live() | {link.name: own}
+        if self._membership.obstacle and link.member is not None and link.member.report is not None:
+            # Without a majority, no lease ends, so only the connections of the member show who is gone.
+            live = {name: report for name, report in live.items() if name not in link.member.report.unreached}
         rows = {name: BalancerStatus(name=name[:TEXT_MAX], state="missing", reason=MISSING) for name in self._names()}
         rows |= {name: _row_of(name[:TEXT_MAX], report) for name, report in live.items()}
         listed = tuple(rows[name] for name in sorted(rows))
@@ -145,4 +148,5 @@ def _row_of(name: str, report: Report) -> BalancerStatus:
         problems=report.problems,
         problems_total=report.problems_total,
         causes=causes_of(report),
+        local_decisions=report.local_decisions,
     )

@@ -190,6 +190,22 @@ def test_the_first_message_names_the_affected_part_the_cause_and_the_remedy(page
     assert page.run("document.querySelector('#data > :first-child').id") == "problems"
 
 
+def test_a_block_and_a_maintenance_are_at_the_top_with_their_ends(page: Page, daemon: Daemon) -> None:
+    for kind, name, duration in (("block", "203.0.113.7", "30d"), ("maintenance", LONG, "10m")):
+        api(daemon, "restrictions", "POST", {"kind": kind, "name": name, "for": duration, "cluster": False})
+    page.wait_for("#problems.warning h2", "1 route in maintenance, 1 block")
+    shown = page.text("#problems + #decisions")
+    assert f"balancer maintenance {LONG} --end" in shown
+    assert "balancer block 203.0.113.7 --end" in shown
+    assert re.findall(r"ends in \d+ (\w+)", shown) == ["minutes", "days"]
+    assert page.text(f"{ROW.format(kind='route', name=LONG)} .badge") == "maintenance"
+    page.wait_for("#events", "the block of 203.0.113.7")
+    assert page.run(FAINT_TEXTS) == []
+    page.resize(390, 800)
+    assert page.run("document.documentElement.scrollWidth") <= 390
+    assert "Cluster" in page.wait_for("#parts", "Cluster")
+
+
 def test_names_and_paths_with_html_are_shown_as_text(page: Page, daemon: Daemon) -> None:
     address = f"unix:{daemon.folder}/{HTML}"
     api(daemon, "pools/api/backends", "POST", {"address": address, "weight": 0})
@@ -368,7 +384,7 @@ def test_the_members_the_leader_and_the_locks_are_shown(page: Page, daemon: Daem
     assert f"Waiting: {lock['waiting'][0]}" in shown
 
 
-def test_the_headline_counts_other_balancers_and_a_lost_majority(browser: Page, tmp_path: Path) -> None:
+def test_the_headline_counts_other_balancers_and_two_that_die_together(browser: Page, tmp_path: Path) -> None:
     with three_balancers.Three(tmp_path, extra=lambda _: {"workers": 1}) as three:
         first, second, third = three.daemons.values()
         browser.resize(1280, 900)
@@ -379,13 +395,18 @@ def test_the_headline_counts_other_balancers_and_a_lost_majority(browser: Page, 
         browser.wait_for("#problems h2", "1 problem at n2")
         assert browser.run("document.title").startswith("1 problem at n2")
         browser.wait_for("#balancers", "configuration: the file was refused")
-        third.kill()
-        browser.wait_for("#problems h2", "2 problems at n2, n3")
-        browser.wait_for("#members", "missing")
+        assert browser.text("#balancers .troubled .badge") == "has problems"
+        api(third, "restrictions", "POST", {"kind": "block", "name": "203.0.113.7", "for": "1h", "cluster": False})
+        assert "203.0.113.7: blocked" in browser.wait_for("#decisions", "balancer n3")
         second.kill()
+        third.kill()
         browser.wait_for("#problems", "no majority")
-        browser.wait_for("#balancers", "last known: ready")
-        assert browser.run("document.querySelectorAll('#balancers .badge.good').length") <= 1
+        states = "[...document.querySelectorAll('#balancers .badge')].map((each) => each.textContent)"
+        assert wait_until(lambda: browser.run(states)[1:] == ["missing"] * 2, 2 * PATIENCE), browser.run(states)
+        browser.wait_for("#members", "missing")
+        first.kill()
+        browser.wait_for("#balancers", "last known")
+        assert browser.run("document.querySelectorAll('#balancers .badge.good').length") == 0
         browser.leave()
 
 
@@ -401,7 +422,7 @@ def test_the_numbers_agree_with_the_api_under_load(page: Page, daemon: Daemon) -
         wait_for_refresh(page)
         page.click("#pause")
         assert wait_until(lambda: not differences(page, last_answer()), PATIENCE), differences(page, last_answer())
-        totals = "Last minute: {requests:,} requests, {errors:,} failed"
+        totals = "Last minute at this balancer: {requests:,} requests, {errors:,} failed"
         assert wait_until(lambda: page.text("#totals") == totals.format_map(last_answer()["last_minute"]), PATIENCE)
         assert last_answer()["listeners"]["rows"][0]["last_minute"]["errors"] > 0
     page.click("#pause")
@@ -604,6 +625,13 @@ def test_everybody_reads_the_page_and_an_action_asks_for_the_generated_token(bro
         assert browser.text("#token-form") == ""
         browser.click("#reload")
         browser.wait_for("#token-form", "run balancer token on")
+        browser.enter(daemon.token)
+        browser.press("Enter")
+        browser.wait_for("#reload-result", "A reload changes nothing.")  # the dialog has returned
+        browser.press("Escape")
+        browser.click("#forget-token")
+        browser.click("#reload")
+        browser.wait_for("#token-form")
         browser.click("#close-token")
         assert browser.text("#token-form") == ""
         browser.click("#enter-token")
