@@ -341,7 +341,7 @@ class Components:
             Explanations(
                 self._generation, view.backends_of, self.standings.standing, lambda: workers.restrictions
             ).paths,
-            RestrictionRequests(self.decisions, self.operator, workers, lambda: self._generation().config).paths,
+            RestrictionRequests(self.decisions, self.operator, workers, self._generation).paths,
             process_paths(lambda: self.config, lambda: view.draining),
             history_paths(self.history, cluster),
         ):

@@ -200,3 +200,14 @@ def test_the_commands_and_their_errors(site, monkeypatch):
         status, output = run(*words.split())
         assert (status != 0, advice in output) == (True, True), output
     assert site.admin(PATH) == {"restrictions": []}
+
+
+def test_a_block_of_a_trusted_proxy_says_that_its_clients_pass(virtual, tmp_path):
+    (tmp_path / "cdn.txt").write_text("198.51.100.0/24\n")
+    (tmp_path / "soon.txt").touch()
+    virtual.start(SITE.replace(f"[{PROXY}]", f"[{PROXY}, {{file: cdn.txt}}]"))
+    for name in (PROXY, "192.0.2.0/24", "198.51.100.9"):
+        [note] = order(virtual, "block", name, "1d")["notes"]
+        assert "its clients still pass" in note
+    for name in (BAD, "2001:db8::/64"):
+        assert order(virtual, "block", name, "1d")["notes"] == []

@@ -14,15 +14,17 @@ from balancer.admin.changes import RefusedChangeError
 from balancer.admin.restrictions import PATH, Decided, Order
 from balancer.admin.status import time_text
 from balancer.clock import monotonic, wall
-from balancer.config.model import Config
+from balancer.config.model.network_lists import is_file
 from balancer.config.schema import addresses
 from balancer.config.schema.scalars import duration, shown
 from balancer.daemon.admin.operator import Operator
-from balancer.daemon.messages.worker import Restrict
+from balancer.daemon.messages.worker import Prepare, Restrict
 from balancer.daemon.saved_state.applied_decisions import AppliedDecisions
 from balancer.daemon.workers.worker_slots import Workers
 from balancer.fleet.decisions.decision import Decision
 from balancer.protocols.http1.mapped_addresses import plain_network
+from balancer.protocols.http1.network_sets import ALL, UNIX
+from balancer.protocols.http1.network_table import UNLISTED, NetworkTable, parse_network
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 from balancer.transport.api.http_server import Request, Response
@@ -37,15 +39,15 @@ _CLOCK_CHECK: Final = 1.0  # seconds
 
 
 class RestrictionRequests:
-    """`config()` returns the configuration in use."""
+    """`generation()` returns the generation in use."""
 
     def __init__(
-        self, live: AppliedDecisions, operator: Operator, workers: Workers, config: Callable[[], Config]
+        self, live: AppliedDecisions, operator: Operator, workers: Workers, generation: Callable[[], Prepare]
     ) -> None:
         self._live = live
         self._operator = operator
         self._workers = workers
-        self._config = config
+        self._generation = generation
         self._networks: dict[str, str] = {}  # of the blocks in force, by name; parsing all again would be slow
         self._clock_check: asyncio.TimerHandle | None = None
         self.paths: Paths = {PATH: {**reading(self._list), "POST": self._obey}}
@@ -110,7 +112,8 @@ class RestrictionRequests:
                 decision=f"the {order.kind} of {name}",
             )
         await self._workers.until_responsive()  # a worker reads its messages in order
-        return json_response(_decided(decision, outcome.everywhere, outcome.notes))
+        notes = _passing_clients(name, self._generation()) if order.kind == "block" and not order.end else []
+        return json_response(_decided(decision, outcome.everywhere, outcome.notes + notes))
 
     def _check(self, order: Order, name: str) -> None:
         in_force = [each.name for each in self._live.changes.restrictions(wall()) if each.kind == order.kind]
@@ -122,7 +125,7 @@ class RestrictionRequests:
             return
         if len(in_force) >= IN_FORCE_MAX:
             raise RefusedChangeError(f"{IN_FORCE_MAX:,} are in force already; for long lists, give `deny` a file")
-        routes = [route.name for route in self._config().routes]
+        routes = [route.name for route in self._generation().config.routes]
         if order.kind == "maintenance" and name not in routes:
             raise BadRequestError(
                 404, "unknown_route", f"there is no route {shown(name)}; there are: {_listed(routes)}"
@@ -135,6 +138,21 @@ def _network(text: str) -> str:
         raise ValueError(f"{shown(text)} has a zone; write the address without it")
     network = plain_network(addresses.network(text))
     return str(network.network_address if network.num_addresses == 1 else network)
+
+
+def _passing_clients(network: str, generation: Prepare) -> list[str]:
+    """A block applies to the client that a trusted proxy reports, and not to that proxy."""
+
+    def has_proxy(entry: str) -> bool:
+        if is_file(entry):
+            version, first, _ = parse_network(network)
+            return NetworkTable(generation.files[entry]).longest_prefix(version, first) != UNLISTED
+        return entry == ALL or (entry != UNIX and plain_network(entry).overlaps(plain_network(network)))
+
+    listeners = generation.config.listeners
+    names = [each.name for each in listeners if any(map(has_proxy, each.trusted_proxies + each.proxy_protocol))]
+    text = f"listener {_listed(names)} trusts {network} as a proxy, so its clients still pass; block their addresses"
+    return [text] if names else []
 
 
 def _end_of(order: Order) -> float | None:

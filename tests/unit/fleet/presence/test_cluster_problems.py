@@ -76,6 +76,9 @@ class Balancer:
     async def last_minute(self) -> Lately:
         return Lately()
 
+    def overrides(self) -> list[object]:
+        return []
+
     def why_not_ready(self) -> str | None:
         return self.not_ready
 
