@@ -41,6 +41,7 @@ nav:
       - how-to/containers.md
       - how-to/kubernetes.md
       - how-to/running-a-cluster.md
+      - how-to/floating-address.md
       - how-to/remote-commands.md
       - how-to/manual-cluster.md
       - how-to/sharing-an-etcd.md

@@ -54,6 +54,7 @@ _SECTIONS = {
         "engines": ("cluster.engines", "Paxos beside Raft."),
         "zookeeper": ("cluster.zookeeper", "Handovers of the blocking lock and of kazoo's, beside ZooKeeper."),
         "registration": ("cluster.registration", "How soon a backend that registers gets requests."),
+        "floating": ("cluster.floating", "Gaps when the floating address moves, beside keepalived."),
         "deletions": ("cluster.deletions", "How long a large deletion delays other requests."),
         "encrypted-puts": ("cluster.encrypted_puts", "Writes per second with and without TLS."),
     },

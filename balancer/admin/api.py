@@ -31,6 +31,7 @@ from balancer.admin.compiled_parts import COMPILED_PARTS
 from balancer.admin.containers import ContainerList
 from balancer.admin.coordination import CoordinationStatus
 from balancer.admin.dashboard.files import page_file
+from balancer.admin.floating import FloatingStatus
 from balancer.admin.listener_status import Http3Status, UdpStatus
 from balancer.admin.pool_summary import Excerpt
 from balancer.admin.problems.kinds import Problem
@@ -112,6 +113,9 @@ class SupervisorView(Protocol):
 
     def udp_listeners(self) -> list[UdpStatus]:
         """Return the state of every UDP listener."""
+
+    def floating_address(self) -> FloatingStatus | None:
+        """Return who holds the floating address, or None if there is none."""
 
     def containers(self) -> ContainerList:
         """Return the containers, and the routes that their labels define."""
@@ -332,6 +336,8 @@ class _Reports:
             known["udp"] = udp
         if http3 := self._view.http3_listeners():
             known["http3"] = http3
+        if (floating := self._view.floating_address()) is not None:
+            known["floating_address"] = floating
         return msgspec.json.encode(known) + b"\n"
 
     async def _make_status_text(self) -> bytes:

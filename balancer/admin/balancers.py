@@ -4,6 +4,8 @@ from typing import Final, Literal
 
 import msgspec
 
+from balancer.admin.floating import FloatingStatus
+
 PATH: Final = "/api/v1/cluster/balancers"
 
 
@@ -37,3 +39,4 @@ class Balancers(msgspec.Struct, frozen=True, kw_only=True):
     error: str = ""
     balancers: tuple[BalancerStatus, ...] = ()
     differences: tuple[str, ...] = ()
+    floating_address: FloatingStatus | None = None

@@ -35,6 +35,7 @@ _TO_CHANGE: Final = {
     f"{_API}secrets": Right.PUSH,
     f"{_API}shared-config/push": Right.PUSH,
     f"{_API}cluster/revocations": Right.ADMIN,
+    f"{_API}floating-address/move": Right.ADMIN,
     f"{_API}notify/test": Right.ADMIN,
     f"{_API}reload": Right.ADMIN,
     f"{_API}upgrade": Right.ADMIN,

@@ -42,6 +42,7 @@ _COMMANDS = {
     "notify": _Entry("notify", "Send a test message to the webhook for problems."),
     "token": _Entry("token", "Print the admin token, for the dashboard and for scripts."),
     "cluster": _Entry("cluster.command", "Use the locks, elections, keys and members of the cluster."),
+    "floating": _Entry("floating", "Move the floating address to another balancer."),
     "config": _Entry("shared_config", "Push or roll back the configuration that a cluster shares."),
     "secret": _Entry("secret", "Store certificates, keys and other files in the cluster."),
     "import": _Entry("import_configuration", "Convert a configuration of nginx, HAProxy, Caddy or Traefik."),

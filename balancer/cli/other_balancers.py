@@ -36,7 +36,12 @@ def _show_table(daemon: RunningDaemon, cluster: Balancers, troubles: list[str]) 
     rows = [_cells(each, is_old=bool(cluster.error) and each.name != cluster.name) for each in cluster.balancers]
     headings = [name for name in rows[0] if name != "shared" or any(each.shared for each in cluster.balancers)]
     print_plain_table(headings, [[row[name] for name in headings] for row in rows])
-    click.echo("\n" + styled("req/s and errors/s are rough figures of the last minute", dim=True))
+    rate = sum(each.per_second or 0 for each in cluster.balancers)
+    errors = sum(each.errors_per_second or 0 for each in cluster.balancers)
+    click.echo(f"\nall together: {_number(rate)} req/s, {_number(errors)} errors/s")
+    if cluster.floating_address is not None:
+        click.echo(printable(str(cluster.floating_address)))
+    click.echo(styled("req/s and errors/s are rough figures of the last minute", dim=True))
     if len({each.fingerprint for each in cluster.balancers if each.fingerprint}) > 1:
         click.echo("the fingerprints differ, so these balancers do not all have the same routes and pools")
     for each in cluster.balancers:

@@ -10,6 +10,7 @@ import msgspec
 from balancer import __version__
 from balancer.admin.cache import CacheStatus, summary
 from balancer.admin.deployments import ways_to_end
+from balancer.admin.floating import FloatingStatus
 from balancer.admin.listener_status import Http3Status, UdpStatus
 from balancer.admin.overrides import Override
 from balancer.admin.pool_summary import PoolSummary, summary_of
@@ -54,6 +55,7 @@ class _Answer(msgspec.Struct, kw_only=True):
     refusals: list[RefusalStatus] = []
     udp: list[UdpStatus] = []
     http3: list[Http3Status] = []
+    floating_address: FloatingStatus | None = None
     removed: dict[str, list[BackendStatus]] = {}
     overrides: list[Override] = []
     last_minute: Lately | None = None
@@ -105,6 +107,8 @@ def command(
         sys.exit(1 if problems else 0)
     click.echo(f"{styled('balancer', bold=True)} at {daemon.url}, configuration generation {known.generation}")
     click.echo(f"version {_version(known)}")
+    if known.floating_address is not None:
+        click.echo(printable(str(known.floating_address)))
     if problems:
         click.echo("\n" + styled("needs attention", fg="red", bold=True))
     _show_problems(problems, every=every)

@@ -49,7 +49,8 @@ Environment=FDSTORE={sockets}
 OOMPolicy=continue
 LimitNOFILE=1048576
 
-# The daemon needs root to read keys, bind low ports and create files for `user`.
+# The daemon needs root to read keys, bind low ports and create files for `user`. `floating_address` also needs
+# CAP_NET_ADMIN, CAP_NET_RAW, AF_NETLINK and AF_PACKET, so do not restrict these.
 NoNewPrivileges=yes
 ProtectSystem={system}
 PrivateDevices=yes
@@ -73,7 +74,7 @@ def unit(program: list[str], path: str, config: Config | None) -> str:
     """Return the unit that runs `program` with the file `path`. `config` is None if the file cannot be used."""
     reload, stop = [*program, "reload"], _STOP_LEAST
     if config is not None:
-        stop = max(stop, config.shutdown_delay + config.shutdown_grace + config.tunnel_grace + _STOP_MARGIN)
+        stop = max(stop, config.time_to_stop_listening + config.shutdown_grace + config.tunnel_grace + _STOP_MARGIN)
         if config.admin.bind.path or config.admin.bind.port:
             reload += ["--admin", url(config.admin.bind)]
         if config.admin.token_file:

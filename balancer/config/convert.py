@@ -20,6 +20,7 @@ from balancer.config.schema.coordination import Coordination, ZooKeeper
 from balancer.config.schema.errors import ErrorPages
 from balancer.config.schema.fields import content_located, located
 from balancer.config.schema.file import File
+from balancer.config.schema.floating import plain_floating
 from balancer.config.schema.forward_auth import plain_services
 from balancer.config.schema.functions import plain_function
 from balancer.config.schema.listeners import BindForm, Listener
@@ -38,6 +39,11 @@ def plain_bind(form: BindForm, base: str, mode: int = 0o666, *, udp: bool = Fals
         return model.Bind(path=located(form.path, base), mode=mode if form.mode is None else form.mode)
     host, port = addresses.bind_address(form.address or "")
     return model.Bind(host=host, port=port, udp=udp)
+
+
+def _marked(bind: model.Bind, file: File) -> model.Bind:
+    floats = file.floating_address is not None and bind.host in file.floating_address.addresses
+    return msgspec.structs.replace(bind, floats=floats)
 
 
 def _metrics(file: File, base: str) -> model.Metrics | None:
@@ -65,7 +71,7 @@ def _listener(name: str, file: File, routes: tuple[str, ...], base: str) -> mode
         model.Listener,
         base,
         name=name,
-        bind=tuple(plain_bind(form, base, udp=udp is not None) for form in listener.bind),
+        bind=tuple(_marked(plain_bind(form, base, udp=udp is not None), file) for form in listener.bind),
         udp=None if udp is None else same(udp, model.Udp, idle=udp.effective_idle),
         routes=tuple(name for name in routes if name in served),
         plain_routes=tuple(name for name in routes if name in plain),
@@ -334,6 +340,7 @@ def convert(file: File, cores: int, base: str, all_routes: Sequence[str] | None 
         include=tuple(located(pattern, base) for pattern in file.include if not pattern.startswith(SCHEME)),
         cache=plain_store(file.cache),
         coordination=_coordination(file.coordination, base),
+        floating_address=plain_floating(file.floating_address, base),
         containers=plain_containers(file),
         listeners=tuple(
             each if each.is_http else for_tcp(each)

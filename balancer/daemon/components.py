@@ -82,6 +82,7 @@ from balancer.transport.scheduling.containment import (
 if TYPE_CHECKING:  # a balancer without a cluster does not import these modules
     from balancer.daemon.admin.admin_tls import AdminTls
     from balancer.fleet.parts import ClusterParts
+    from balancer.floating.address import FloatingAddress
 
 
 class Components:
@@ -297,6 +298,7 @@ class Components:
             containers=self.sources.containers,
             kubernetes=self.sources.kubernetes,
             parts=self.coordination,
+            floating=lambda: None if self.floating is None else self.floating.status(),
             member_pid=lambda: None if self.member.process is None else self.member.process.pid,
         )
         if self.coordination is not None:
@@ -331,6 +333,11 @@ class Components:
 
     def _make_admin(self) -> None:
         add, view, workers, cluster = self.parts.add, self.view, self.workers, self.coordination
+        self.floating: FloatingAddress | None = None
+        if self.config.floating_address is not None and cluster is not None:
+            from balancer.daemon.floating_address import add_floating_address
+
+            self.floating = add_floating_address(self.parts, view, workers, self.standings, cluster)
         self._notifier = add(Notifier(view.survey, view.problem_view.onsets, cluster))
         self._own_report: OwnReport = OwnReport(view, cluster, lambda: self._certificates.served)
         add(TrafficView(view, workers.pull_counters))

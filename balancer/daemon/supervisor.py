@@ -368,6 +368,8 @@ class Supervisor:
             self._confirming.add_done_callback(lambda _: self._tasks.start(self._admin.close()))
         self._admin_bindings.let_go()
         await self._end_member()
+        if self._components.floating is not None:
+            self._components.floating.leave_to_next_daemon()
         if keep_folder:
             self._runtime.leave()
         else:
@@ -407,8 +409,11 @@ class Supervisor:
         if self._stop.is_restart():
             await self._stop.unless_at_once(self._leave())
             return
-        ending = shut_down(self._config, self._workers, self._bindings, self._view.is_probed, self._reloader.close)
-        await self._stop.unless_at_once(ending)
+        end = partial(
+            shut_down, self._config, self._workers, self._bindings, self._view.is_probed, self._reloader.close
+        )
+        floating = self._components.floating
+        await self._stop.unless_at_once(end() if floating is None else floating.stop_with(end))
         await self._components.save_for_next_start()
 
     async def _finish(self, grace: float, tunnel_grace: float) -> None:

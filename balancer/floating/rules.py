@@ -11,6 +11,7 @@ means that only the heartbeats are lost, as behind a firewall.
 Invariant: two holders do less harm than none. A holder never lets go unless it has seen another holder.
 """
 
+from collections.abc import Iterable
 from math import ceil, inf
 from typing import Final, NamedTuple
 
@@ -86,10 +87,11 @@ class Rules:
     - `contested_at` is the last time at which visitors may have been sent to another machine.
     """
 
-    def __init__(self, name: str, takeover: float, now: float, term: int | None = None) -> None:
+    def __init__(
+        self, name: str, takeover: float, now: float, term: int | None = None, peers: Iterable[State] = ()
+    ) -> None:
         self.own = State(name, holds=term is not None, term=term or 0)
         self.peers: dict[str, State] = {}
-        self.contested_at = -inf
         self._takeover = takeover
         self._newest_term = self.own.term
         self._heard_at: dict[str, float] = {}
@@ -99,6 +101,9 @@ class Rules:
         self._answered_at = self._refused_at = self._gateway_at = -inf
         self._announced_at = self._released_at = self._rival_since = self._rival_at = -inf
         self._rival_wins = False
+        for peer in peers:
+            self.hear(peer, now)
+        self.contested_at = -inf
 
     # ---- events
 
@@ -126,7 +131,8 @@ class Rules:
 
     def rival_announced(self, now: float, *, wins: bool) -> None:
         """Another machine has announced the address. Both sides must agree on which one `wins`."""
-        if now - self._rival_at > 2 * ANNOUNCE_EVERY:
+        is_explained = not self.own.holds or any(peer.holds for peer in self.peers.values())
+        if is_explained or now - self._rival_at > 2 * ANNOUNCE_EVERY:
             self._rival_since = now
         self._rival_at, self._rival_wins = now, wins
 

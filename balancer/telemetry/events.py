@@ -737,6 +737,9 @@ CLIENT_REFUSED = _event(
     "of each client is logged at most once a minute; `unlogged` counts the attempts in between.",
     *("client", "reason", "unlogged"),
 )
+FLOATING_TAKEN = _event("floating.taken", "This balancer holds the floating address, also after an upgrade.", "address")
+FLOATING_RELEASED = _event("floating.released", "This balancer no longer holds the floating address.", "address")
+FLOATING_FAILED = _event("floating.failed", "The process for the floating address failed, and starts again.", "error")
 MEMBER_READY = _event("member.became_ready", "The coordination API of the member answers.", "name", "address", "engine")
 MEMBER_ENDED = _event("member.ended", "The member process ended and will be started again.", "ends", "delay_ms")
 MEMBER_KILLED = _event("member.killed", "The member process did not respond and was killed.", "pid", "silence_ms")

@@ -485,6 +485,18 @@ CLUSTER_TOLERANCE = _family(
     "Machines of the embedded cluster that may fail before writes stop, as in `balancer cluster status`. It is missing "
     "while it is not known.",
 )
+FLOATING_HELD = _family(
+    "balancer_floating_address_held",
+    Kind.GAUGE,
+    "1 if this balancer holds the floating address, else 0. With several addresses, the label has the first.",
+    "address",
+)
+FLOATING_SUCCESSORS = _family(
+    "balancer_floating_address_successors",
+    Kind.GAUGE,
+    "Balancers that are ready to take the floating address, as far as this one hears them.",
+    "address",
+)
 CLUSTER_TERM = _family(
     "balancer_cluster_term",
     Kind.GAUGE,

@@ -48,7 +48,7 @@ def test_names_follow_the_rules_of_prometheus() -> None:
 def test_every_metric_family_is_counted_somewhere() -> None:
     """The metrics of a process are read by their names, in `exposition.read_process`."""
     families = [name for name, value in vars(metrics).items() if isinstance(value, str) and value in FAMILIES]
-    folders = ("proxy", "daemon", "fleet", "cluster")
+    folders = ("proxy", "daemon", "fleet", "floating", "cluster")
     code = "\n".join(
         path.read_text(encoding="utf-8") for path in SOURCES if path.parts[len(PROJECT.parts) + 1] in folders
     )

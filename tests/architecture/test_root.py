@@ -66,6 +66,13 @@ TASKS = {
         f"{RIGHTS}::test_the_user_cannot_write_a_decision",
         "unit/daemon/privileges/test_privileges.py::test_root_writes_its_own_files_only_where_the_user_could",
     ),
+    "starts the mover, which keeps one capability": (
+        "floating_address",
+        (
+            "integration/coordination/test_floating_address.py::"
+            "test_the_address_stays_through_an_upgrade_and_leaves_a_balancer_that_ends"
+        ),
+    ),
     "starts, stops and prioritises processes": (
         "processes/fork_server processes/answering_process member_process/member_process",
         f"{OTHER_USER}::test_the_supervisor_can_become_root_again_but_workers_and_the_member_cannot",

@@ -26,8 +26,15 @@ const COLUMNS = {
   Problems: (row) => [figure(row, "problems_total"), lines(row.causes)],
 };
 
+function floatingLine({ addresses, holders, successors }) {
+  const held = `held by ${holders.join(" and ") || "no known balancer"}`;
+  const tone = holders.length !== 1 ? "bad" : successors.length ? "good" : "warning";
+  const ready = ` Ready to take over: ${successors.join(", ") || "none"}.`;
+  return element("p", { id: "floating-address" }, `Floating address ${addresses.join(", ")} `, badge(held, tone), ready);
+}
+
 /** The first argument is the last answer of /api/v1/cluster/balancers. It `isOld` if a later request has failed. */
-export function balancersTable({ name, error, balancers = [] }, isOld) {
+export function balancersTable({ name, error, balancers = [], floating_address }, isOld) {
   const hasShared = balancers.some((row) => sharedOf(row).length > 0);
   const titles = Object.keys(COLUMNS).filter((title) => title !== "Shared" || hasShared);
   const headings = ["Name", ...titles].map((title) => element("th", { scope: "col", role: "columnheader" }, title));
@@ -38,6 +45,7 @@ export function balancersTable({ name, error, balancers = [] }, isOld) {
     "div",
     { key: "balancers", id: "balancers" },
     element("h3", { id: "balancers-title" }, "Balancers"),
+    floating_address && !isOld && floatingLine(floating_address),
     element(
       "table",
       { role: "table", "aria-labelledby": "balancers-title" },

@@ -678,6 +678,30 @@ TOLERANCE_LOW = _kind(
     "`member_lost` is not the only cause.",
     "Promote the learners, and let all members reach each other. `balancer cluster status` names them.",
 )
+FLOATING_NO_HOLDER = _kind(
+    "floating_no_holder",
+    "floating address",
+    "No balancer holds the floating address, so visitors reach none.",
+    "Make a balancer ready. Its `/readyz` says why it is not.",
+)
+FLOATING_TWO_HOLDERS = _kind(
+    "floating_two_holders",
+    "floating address",
+    "Two machines hold the floating address, so connections may break.",
+    "Let the heartbeats pass between the balancers: UDP, at the port of the members.",
+)
+FLOATING_NO_SUCCESSOR = _kind(
+    "floating_no_successor",
+    "floating address",
+    "No balancer is known to be ready to take the floating address from its holder.",
+    "Start another balancer, or make it ready. `balancer status` there has the cause.",
+)
+FLOATING_FAILED = _kind(
+    "floating_failed",
+    "floating address",
+    "This balancer cannot hold the floating address, or its `command` fails.",
+    "Correct the cause. The balancer tries again by itself.",
+)
 OTHER_CLUSTER = _kind(
     "other_cluster",
     "cluster",

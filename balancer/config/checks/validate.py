@@ -20,6 +20,7 @@ from balancer.config.checks.containers import check_containers
 from balancer.config.checks.coordination import check_coordination, check_registered, member_binds
 from balancer.config.checks.cors import cors
 from balancer.config.checks.errors import check_error_pages
+from balancer.config.checks.floating import check_floating
 from balancer.config.checks.forward_auth import check_forward_auth
 from balancer.config.checks.functions import check_functions
 from balancer.config.checks.headers import edits, hosts
@@ -439,6 +440,7 @@ CHECKS: Final[tuple[Check[Run], ...]] = (
     Check(_without_base(check_former_pools), Scope.RELATED_PARTS),
     Check(_without_base(check_grpc_health), Scope.ONE_PART),
     Check(_without_base(_coordination), Scope.ONE_PART),
+    Check(_without_base(check_floating), Scope.ONE_PART),
     Check(_without_base(check_registered), Scope.RELATED_PARTS),
     Check(_without_base(check_access_logs), Scope.RELATED_PARTS),
     Check(_without_base(check_access), Scope.ONE_PART),

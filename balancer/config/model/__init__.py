@@ -18,6 +18,7 @@ from balancer.config.model.cors import Cors
 from balancer.config.model.errors import ErrorPages
 from balancer.config.model.fastcgi import FastCgi
 from balancer.config.model.files import FilesAction
+from balancer.config.model.floating import FloatingAddress
 from balancer.config.model.forward_auth import ForwardAuth
 from balancer.config.model.functions import Function
 from balancer.config.model.headers import SET_ONLY_FIELDS, UNEDITABLE_FIELDS, HeaderEdits, RouteHeaders
@@ -98,6 +99,7 @@ __all__ = [
     "Etcd",
     "FastCgi",
     "FilesAction",
+    "FloatingAddress",
     "ForwardAuth",
     "Function",
     "HeaderEdits",

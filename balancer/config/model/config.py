@@ -7,6 +7,7 @@ from balancer.config.model.base import Struct
 from balancer.config.model.cache import CacheStore
 from balancer.config.model.containers import Containers
 from balancer.config.model.coordination import Coordination
+from balancer.config.model.floating import FloatingAddress
 from balancer.config.model.listeners import Bind, Listener
 from balancer.config.model.pools import Pool
 from balancer.config.model.routes import Route
@@ -101,6 +102,7 @@ class Config(Struct, frozen=True, kw_only=True):
     buffer_space: Literal["auto"] | int = "auto"
     cache: CacheStore = CacheStore()
     coordination: Coordination | None = None
+    floating_address: FloatingAddress | None = None
     containers: Containers | None = None
     shutdown_delay: float = 5.0
     shutdown_grace: float = 30.0
@@ -114,6 +116,16 @@ class Config(Struct, frozen=True, kw_only=True):
         """Whether bodies can go to temporary files."""
         has_buffers = self.containers is not None or any(pool.may_buffer for pool in self.pools)
         return has_buffers and any(listener.is_http for listener in self.listeners)
+
+    @property
+    def handover_time(self) -> float:
+        """The seconds for which a stop or a move waits until another balancer has the floating address."""
+        return 0.0 if self.floating_address is None else 3 * self.floating_address.takeover
+
+    @property
+    def time_to_stop_listening(self) -> float:
+        """The most seconds for which a stop goes on accepting. A floating address first waits for a quiet moment."""
+        return self.shutdown_delay * (1 if self.floating_address is None else 2) + self.handover_time
 
     @property
     def token_file(self) -> str | None:

@@ -22,13 +22,17 @@ LoginSettings = TokenLogins | BasicAuth | ForwardAuth
 
 
 class Bind(Struct, frozen=True, kw_only=True):
-    """One address to listen on: a host and port of TCP or `udp`, or the path of a Unix socket with its file mode."""
+    """One address to listen on: a host and port of TCP or `udp`, or the path of a Unix socket with its file mode.
+
+    `floats` means that the host is a floating address, which this machine has only at times.
+    """
 
     host: str = ""
     port: int = 0
     path: str = ""
     mode: int = 0o666
     udp: bool = False
+    floats: bool = False
 
     @property
     def text(self) -> str:

@@ -30,6 +30,7 @@ from balancer.config.schema.fields import (
     or_auto,
     size,
 )
+from balancer.config.schema.floating import FloatingAddress
 from balancer.config.schema.headers import HostSettings
 from balancer.config.schema.listeners import BindForm, Listener
 from balancer.config.schema.match import Match, plain_conditions
@@ -219,6 +220,11 @@ class File(Base):
         None,
         description="Locks, leader election, leases and a replicated store, for several balancers and other "
         "programs. Unset: this balancer works alone.",
+    )
+    floating_address: Annotated[FloatingAddress | None, OrOff()] = key(
+        "off",
+        description="An address that moves to another balancer of the cluster when its holder fails: a section, or "
+        "only the address. off: each balancer has only its own addresses.",
     )
     include: Annotated[list[Text], OneOrMany()] = key(
         list,

@@ -16,6 +16,7 @@ from balancer.admin.changes import ReloadResult, UnknownBackendError
 from balancer.admin.coalescing import Coalesced
 from balancer.admin.containers import ContainerList
 from balancer.admin.coordination import CoordinationStatus
+from balancer.admin.floating import FloatingStatus
 from balancer.admin.http3_listeners import Http3Listeners
 from balancer.admin.kept_requests import KeptRequests
 from balancer.admin.listener_status import Http3Status, UdpStatus
@@ -117,7 +118,9 @@ class AdminView:
         kubernetes: ServiceBackends,
         parts: ClusterParts | None,
         member_pid: Callable[[], int | None],
+        floating: Callable[[], FloatingStatus | None] = lambda: None,
     ) -> None:
+        self.floating_address = floating
         self.counted = counted
         self.ready = False
         self.draining = False

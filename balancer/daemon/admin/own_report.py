@@ -4,6 +4,8 @@ from collections.abc import Callable, Sequence
 from math import inf
 from typing import TYPE_CHECKING, Final
 
+from msgspec.structs import replace
+
 from balancer import __version__
 from balancer.admin import balancers
 from balancer.admin.api import Paths, json_response, reading
@@ -89,7 +91,8 @@ class OwnReport:
         if self._cluster is None:
             return json_response({"enabled": False})
         await self._measure()
-        return json_response(await self._cluster.roster.status(await self.current()))
+        status = await self._cluster.roster.status(await self.current())
+        return json_response(replace(status, floating_address=self._view.floating_address()))
 
 
 def _rounded(rate: float) -> float:

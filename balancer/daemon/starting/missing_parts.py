@@ -131,7 +131,7 @@ def can_serve(config: Config) -> bool:
 def _is_reachable(listener: Listener) -> bool:
     if listener.tls is not None and not can_offer_tls(listener.tls):
         return False
-    return any(bind.path or not lacks_address(bind.host) for bind in listener.bind)
+    return any(bind.path or bind.floats or not lacks_address(bind.host) for bind in listener.bind)
 
 
 def _has_no_files(action: object) -> bool:
@@ -147,7 +147,7 @@ def _parts_of(config: Config) -> Iterator[_Part]:
     yield from (_Part(_Kind.REPORT_CA, path) for path in report_cas(config).values())
     yield from (_Part(_Kind.LOG, path) for path in log_places(config) if path not in NO_FILES)
     for listener in (*config.listeners, *as_listeners(config).listeners):
-        yield from (_Part(_Kind.ADDRESS, bind.host) for bind in listener.bind if not bind.path)
+        yield from (_Part(_Kind.ADDRESS, bind.host) for bind in listener.bind if not bind.path and not bind.floats)
     if config.may_buffer:
         yield _Part(_Kind.BUFFERS, buffer_directory.folder())
 

@@ -34,7 +34,7 @@ _LATE = 5.0  # a worker that is late by this many seconds is killed
 
 def longest(config: Config) -> float:
     """Return the longest time that a stop can take, in seconds."""
-    return config.shutdown_delay + max(config.shutdown_grace, config.tunnel_grace) + 2 * _LATE
+    return config.time_to_stop_listening + max(config.shutdown_grace, config.tunnel_grace) + 2 * _LATE
 
 
 async def shut_down(

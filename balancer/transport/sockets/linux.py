@@ -20,7 +20,10 @@ F_SEAL_SEAL: Final = 1
 F_SEAL_SHRINK: Final = 2
 F_SEAL_GROW: Final = 4
 PR_SET_DUMPABLE: Final = 4
+PR_SET_KEEPCAPS: Final = 8
 PR_SET_CHILD_SUBREAPER: Final = 36
+PR_SET_NO_NEW_PRIVS: Final = 38
+CAP_NET_ADMIN: Final = 12
 SO_PEERNAME: Final = 28
 TCP_NOTSENT_LOWAT: Final = 25
 _LINUX_CAPABILITY_VERSION_3: Final = 0x20080522
@@ -106,13 +109,16 @@ def prctl(option: int, value: int) -> None:
     _call("prctl", *map(c_ulong, (option, value, 0, 0, 0)))
 
 
-def drop_capabilities() -> None:
-    """Empty the effective, permitted and inheritable capabilities of this thread, and with them the ambient ones."""
+def drop_capabilities(keep: int = 0) -> None:
+    """Empty the effective, permitted and inheritable capabilities of this thread, and with them the ambient ones.
+
+    `keep` has a bit for each of the first 32 capabilities that stays permitted and effective.
+    """
     from ctypes import c_uint32
 
     header = (c_uint32 * 2)(_LINUX_CAPABILITY_VERSION_3, 0)
-    empty_sets = (c_uint32 * 6)()
-    _call("capset", header, empty_sets)
+    sets = (c_uint32 * 6)(keep, keep)
+    _call("capset", header, sets)
 
 
 def _report_exit(pid: int, write_end: int) -> None:

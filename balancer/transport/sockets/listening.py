@@ -213,7 +213,7 @@ def _bound_port(bind: Bind, port: int, *, exclusive: bool, ahead: bool = False) 
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
         host, _, zone = bind.host.partition("%")
         where = (host, port, 0, socket.if_nametoindex(zone)) if zone else (host, port)
-        bind_to(sock, where, ahead=ahead)
+        bind_to(sock, where, ahead=ahead or bind.floats)
     except OSError:
         sock.close()
         raise

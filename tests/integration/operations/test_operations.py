@@ -27,14 +27,6 @@ def block(heading: str, language: str = "", number: int = 0) -> str:
     return re.findall(rf"^```{language}\n(.*?)^```", section, re.DOTALL | re.MULTILINE)[number]
 
 
-def test_keepalived_accepts_the_configuration_of_the_page(tmp_path: Path) -> None:
-    path = tmp_path / "keepalived.conf"
-    path.write_text(block("Two balancers behind one address"))
-    test = [str(require_program("keepalived")), "--config-test", f"--use-file={path}"]
-    said = subprocess.run(test, capture_output=True, text=True, timeout=60, check=False, start_new_session=True).stderr
-    assert [line for line in said.splitlines() if str(path) in line] == []
-
-
 def test_logrotate_accepts_the_configuration_of_the_page(tmp_path: Path) -> None:
     path = tmp_path / "balancer"
     path.write_text(block("Logs").replace("create 0640 balancer adm", "create 0640 nobody adm"))

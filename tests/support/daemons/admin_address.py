@@ -106,6 +106,9 @@ class Supervisor:
     def http3_listeners(self) -> list[Http3Status]:
         return []
 
+    def floating_address(self) -> None:
+        return None
+
     def udp_listeners(self) -> list[UdpStatus]:
         return []
 

@@ -200,7 +200,11 @@ CLUSTERS = (
         "coordination: {etcd: {endpoints: ['https://10.0.0.9:2379'], token_file: token, user: a, password_file: b,"
         " name: c, insecure: false, tls: {ca: ca.pem, server_name: a.test, cert: a.pem, key: a.key}}}\n"
     ),
-    "coordination: {embedded: {members: [10.0.0.1, 10.0.0.2, 10.0.0.3], address: 10.0.0.1, token_file: token}}\n",
+    *(
+        "coordination: {embedded: {members: [10.0.0.1, 10.0.0.2, 10.0.0.3], address: 10.0.0.1, token_file: token}}\n"
+        f"floating_address: {{addresses: 10.0.0.100, {keys}}}\n"
+        for keys in ("interface: eth0", "command: move, takeover: 20s")
+    ),
     (
         "coordination: {embedded: {members: {a: '10.0.0.1:2380'}, name: a, client: '127.0.0.1:2379',"
         " bind: '0.0.0.0:2380', data_dir: /var/a, token_file: token, insecure: false, join: false, engine: paxos,"

@@ -101,9 +101,12 @@ def test_a_stranger_keeps_its_address_although_it_refuses_connections() -> None:
 @pytest.mark.parametrize("asker", "abc")
 def test_each_machine_can_ask_for_a_move(asker: str) -> None:
     network = settled()
-    network[asker].fitness = Fitness(ready=True, ask="c")
-    network.run(0.5)
-    assert (network.holders(), network.takeovers) == ("c", 2)
+    for takeovers, target in enumerate("cbabc", start=2):
+        network[asker].fitness = Fitness(ready=True, ask=target)
+        network.run(0.5)
+        network[asker].fitness = READY
+        network.run(5)
+        assert (network.holders(), network.takeovers) == (target, takeovers)
 
 
 def test_the_address_moves_to_a_machine_that_reaches_more_pools_for_ten_seconds() -> None:
