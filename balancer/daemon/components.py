@@ -3,17 +3,14 @@
 Invariant: a part gets what it needs when it is built, and never knows `Components` or the supervisor.
 """
 
-import os
 from collections.abc import Awaitable, Callable, Iterator
 from functools import partial
 from random import Random
 from typing import TYPE_CHECKING
 
-from msgspec.structs import replace
-
 from balancer.admin.api import AdminApi
 from balancer.admin.changes import ReloadResult
-from balancer.clock import monotonic, wall
+from balancer.clock import wall
 from balancer.config.model import Config, Coordination
 from balancer.config.model.pool_tls import SYSTEM_AUTHORITIES
 from balancer.config.reading.files import Texts
@@ -31,20 +28,15 @@ from balancer.daemon.admin.restriction_requests import RestrictionRequests
 from balancer.daemon.admin.servers import port_problems
 from balancer.daemon.admin.token_files import TokenFiles
 from balancer.daemon.admin.traffic_view import TrafficView
+from balancer.daemon.data_plane import DataPlane
 from balancer.daemon.deployments.cluster_deployments import ClusterDeployments
 from balancer.daemon.deployments.deployments import Deployments
-from balancer.daemon.functions.functions import Functions
-from balancer.daemon.handover.metrics_relay import MetricsRelay
-from balancer.daemon.health.health_checks import HealthChecks
-from balancer.daemon.health.standings import Standings
 from balancer.daemon.loading.certificates_in_use import CertificatesInUse
 from balancer.daemon.loading.loader import Loader
-from balancer.daemon.logins.providers import Providers
-from balancer.daemon.messages.worker import Counters, EndTunnels, LogLevel, Prepare
+from balancer.daemon.messages.worker import EndTunnels, LogLevel, Prepare
 from balancer.daemon.notify.notifier import Notifier
 from balancer.daemon.own_member import OwnMember
 from balancer.daemon.part import Parts, Stage, Task
-from balancer.daemon.privileges import runtime_dir
 from balancer.daemon.processes.task_failures import TaskFailures
 from balancer.daemon.reloading.apply import Applier
 from balancer.daemon.reloading.config_watch import ConfigWatch
@@ -57,27 +49,15 @@ from balancer.daemon.saved_state.session_history import SessionHistory
 from balancer.daemon.sources.all_sources import AllSources
 from balancer.daemon.sources.found_backends import FoundBackends
 from balancer.daemon.sources.source import SourceContext
-from balancer.daemon.starting.missing_parts import MissingParts
 from balancer.daemon.starting.opened import Opened
-from balancer.daemon.trace_export import TraceExport
 from balancer.daemon.workers import log_rotation
-from balancer.daemon.workers.log_rotation import RotationWatch
-from balancer.daemon.workers.retiring_slots import RetiringSlots
 from balancer.daemon.workers.shared_memory import Area
-from balancer.daemon.workers.shared_memory_slots import SharedMemorySlots, memory_for
-from balancer.daemon.workers.worker_slots import Workers
 from balancer.fleet.saved.history import History
 from balancer.fleet.saved.session_secret import SessionSecret
 from balancer.fleet.token_watch import TokenWatch
-from balancer.health.backlogs import LONGEST_SILENCE
 from balancer.telemetry import logs
-from balancer.telemetry.aggregate import Aggregate
-from balancer.telemetry.exemplars import add_exemplars
-from balancer.telemetry.metrics import CODES, TASK_FAILURES
-from balancer.telemetry.recent_events import RECENT
-from balancer.transport.scheduling.containment import (
-    contained,
-)
+from balancer.telemetry.metrics import TASK_FAILURES
+from balancer.transport.scheduling.containment import contained
 
 if TYPE_CHECKING:  # a balancer without a cluster does not import these modules
     from balancer.daemon.admin.admin_tls import AdminTls
@@ -104,61 +84,27 @@ class Components:
         lifeline: Callable[[], int] = lambda: -1,
     ) -> None:
         self.config, self._opened, self._state = config, opened, opened.state
-        self.parts, self._rng, self._counted = Parts(), Random(), Aggregate()
-        self.metrics = MetricsRelay(self._counted)
+        self.parts, self._rng = Parts(), Random()
+        self.plane: DataPlane = DataPlane(
+            config,
+            config_path,
+            opened,
+            self.parts,
+            in_use=lambda: self.reloader.in_use,
+            sources=lambda: self.sources,
+            view=lambda: self.view,
+            limit_use=lambda used: None if self.coordination is None else self.coordination.limits.used(used),
+            lifeline=lifeline,
+            accept=not has_predecessor,
+        )
+        self.workers, self.standings, self.health = self.plane.workers, self.plane.standings, self.plane.health
+        self._counted = self.plane.counted
         self.failures = TaskFailures(lambda task: self._counted.increment(TASK_FAILURES, (task,)), callbacks=True)
-        self._make_workers(config_path, lifeline, accept=not has_predecessor)
         self._make_credentials(bind=not has_predecessor)
         self._make_backends()
         self._make_reloader(config_path, reload, on_texts)
         self._make_operator(upgrade)
         self._make_admin()
-
-    def _make_workers(self, config_path: str, lifeline: Callable[[], int], *, accept: bool) -> None:
-        add, opened, runtime = self.parts.add, self._opened, self._opened.runtime
-        self.memory = memory_for(self.config, opened.texts, opened.bindings.slots)
-        self.standings: Standings = Standings(
-            send=lambda slot, states: self.workers.send(slot, replace(states, generation=self.reloader.in_use.number)),
-            workers=lambda: [child.slot for child in self.workers.ready()],
-            counted=self._counted,
-            rng=self._rng,
-            now=monotonic,
-            in_flight=partial(self.memory.total, Area.IN_FLIGHT),
-            unreachable=lambda slot: self.sources.name_refresh.unreachable(slot),
-            reached=lambda slot, time: self.sources.dead_names.succeeded(slot, time),
-            check_now=lambda slots: self.health.check_now(slots),
-            is_restoring=lambda: not self.view.ready,
-        )
-        self.workers: Workers = Workers(
-            self.config.workers,
-            bindings=opened.bindings,
-            memory=self.memory,
-            standings=self.standings,
-            private=(os.path.abspath(config_path), os.path.abspath(runtime.path), str(opened.state.path)),
-            generation=self._generation,
-            on_report=self._worker_reported,
-            on_exit=self._worker_exited,
-            on_login=lambda received: self._providers.received(received),
-            limit_use=lambda used: None if self.coordination is None else self.coordination.limits.used(used),
-            lifeline=lifeline,
-            accept=accept,
-        )
-        workers = self.workers
-        self.health: HealthChecks = add(HealthChecks(self.standings, self._rng, self.memory.kinds()))
-        self._functions = add(Functions(runtime.path, workers.oldest_in_use, after_crash=runtime.after_crash))
-        saved = runtime.path / runtime_dir.KNOWN_PROVIDERS
-        self._providers: Providers = add(Providers(saved, self.standings.standing, workers.send_all))
-        self._retiring = RetiringSlots(
-            self._counted, lambda: [one.slot for one in workers.configured()], self.standings.has
-        )
-        self.slots = SharedMemorySlots(self.memory, self._counted, workers.pull_counters, self._retiring)
-        self.parts.include(
-            Task(Stage.ALWAYS, "slots", partial(self.slots.tidy, self._current, workers.oldest_in_use)),
-            Task(Stage.IN_CHARGE, "session tickets", workers.tickets.run),
-            Task(Stage.SOLE, "saved state", self._state.keep_saved),
-        )
-        self._rotation = add(RotationWatch(self._reopen_log))
-        self.traces = TraceExport(self._rng)
 
     def _make_credentials(self, *, bind: bool) -> None:
         config, opened = self.config, self._opened
@@ -184,25 +130,13 @@ class Components:
             registered=found,
             copy_of_cluster=None if self.config.coordination is None else self._state.shared_changes,
         )
-        self.parts.include(problems=self.decisions.problems)
+        self.parts.include(Task(Stage.SOLE, "saved state", self._state.keep_saved), problems=self.decisions.problems)
         self.coordination = None if self.config.coordination is None else self._join(self.config.coordination)
-        context = SourceContext(
-            lambda names: self.reloader.update_pools(names),
-            lambda: self.reloader.update_containers(),
-            self.parts.sole,
-            self.parts.retired,
-        )
-        self.sources: AllSources = self.parts.add(
-            AllSources(
-                found,
-                folder,
-                self._counted,
-                self._rng,
-                context=context,
-                serves=self.standings.serves,
-                cluster=self.coordination,
-            )
-        )
+        updates = (lambda names: self.reloader.update_pools(names)), (lambda: self.reloader.update_containers())
+        context = SourceContext(*updates, self.parts.sole, self.parts.retired)
+        serves, cluster = self.standings.serves, self.coordination
+        sources = AllSources(found, folder, self._counted, self._rng, context=context, serves=serves, cluster=cluster)
+        self.sources: AllSources = self.parts.add(sources)
 
     def _join(self, settings: Coordination) -> ClusterParts:
         from balancer.daemon.fleet_host import DaemonHost, Later
@@ -217,33 +151,24 @@ class Components:
             later,
             member=self.member.process,
             token=self.cluster_token,
-            counted=self._counted,
             decisions=self.decisions,
             history=self.history,
             session_secret=self._session_secret,
-            workers=self.workers,
-            memory=self.memory,
-            health=self.health,
-            standings=self.standings,
+            plane=self.plane,
         )
         return self.parts.add(host).fleet
 
     def _make_reloader(self, config_path: str, reload: Callable[[], None], on_texts: Callable[[Texts], None]) -> None:
-        add, opened = self.parts.add, self._opened
+        add, opened, cluster = self.parts.add, self._opened, self.coordination
         loader = Loader(config_path, config=self.config, memo=opened.memo)
         self._automatic = add(
-            AutomaticCertificates(
-                self.workers, self._counted, self._rng, lambda: self.reloader.reapply(), self.coordination
-            )
+            AutomaticCertificates(self.workers, self._counted, self._rng, lambda: self.reloader.reapply(), cluster)
         )
-        self._session_history = SessionHistory(self._state.session_history)
+        self.session_history = SessionHistory(self._state.session_history)
         gatherer = Gatherer(
             loader=loader,
-            functions=self._functions,
-            names=self.sources.names,
-            sources=self.sources.each,
-            found=self.sources.found,
-            containers=self.sources.containers,
+            functions=self.plane.functions,
+            sources=self.sources,
             live=self.decisions,
             health=self.health,
             certificates=self._automatic,
@@ -252,17 +177,16 @@ class Components:
         applier = Applier(
             workers=self.workers,
             sockets=opened.bindings,
-            slots=self.slots,
+            slots=self.plane.slots,
             health=self.health,
             live=self.decisions,
-            sessions=self._session_history,
+            sessions=self.session_history,
             configure=self._configure,
             configure_pools=self._configure_pools,
         )
         self.reloader: Reloader = Reloader(
             gatherer, applier, opened.included, opened.texts, self._reload_ended, shared=self._wanted, on_texts=on_texts
         )
-        self._missing = add(MissingParts(self.config, opened.files, self._generation, self._reopen_log))
         self._certificates = add(CertificatesInUse(self._counted))
         add(ConfigWatch(config_path, reload, lambda: self.config.watch, lambda: self.config.include))
         add(ReplacedFiles(self.reloader, loader.read_replaced, reread=opened.is_replacement))
@@ -274,7 +198,7 @@ class Components:
             self.decisions,
             self.standings,
             self.reloader,
-            RemovedBackends(partial(self.memory.total, Area.IN_FLIGHT)),
+            RemovedBackends(partial(self.plane.memory.total, Area.IN_FLIGHT)),
             history=self.history,
             cluster=None if self.coordination is None else self.coordination.changes,
             has_cluster_deployment=lambda pool: bool(
@@ -287,16 +211,14 @@ class Components:
         self.view: AdminView = AdminView(
             self.config,
             self._counted,
-            self.memory,
+            self.plane.memory,
             self.workers,
             self.standings,
             operator=self.operator,
             further_problems=self.parts.finders,
             preconditions=self.parts.preconditions,
             automatic=self._automatic,
-            names=self.sources.names,
-            containers=self.sources.containers,
-            kubernetes=self.sources.kubernetes,
+            sources=self.sources,
             parts=self.coordination,
             floating=lambda: None if self.floating is None else self.floating.status(),
             member_pid=lambda: None if self.member.process is None else self.member.process.pid,
@@ -339,27 +261,20 @@ class Components:
 
             self.floating = add_floating_address(self.parts, view, workers, self.standings, cluster)
         self._notifier = add(Notifier(view.survey, view.problem_view.onsets, cluster))
-        self._own_report: OwnReport = OwnReport(view, cluster, lambda: self._certificates.served)
+        self._own_report: OwnReport = add(OwnReport(view, cluster, lambda: self._certificates.served))
         add(TrafficView(view, workers.pull_counters))
         add(RequestView(workers.pull_counters, view.kept))
-        for paths in (
-            view.cache.paths,
-            self._own_report.paths,
-            Explanations(
-                self._generation, view.backends_of, self.standings.standing, lambda: workers.restrictions
-            ).paths,
-            RestrictionRequests(self.decisions, self.operator, workers, self._generation).paths,
-            process_paths(lambda: self.config, lambda: view.draining),
-            history_paths(self.history, cluster),
-        ):
-            self.parts.include(paths=paths)
-        self.parts.include(problems=partial(port_problems, self.config, self._opened.admin))
+        add(Explanations(self._generation, view.backends_of, self.standings.standing, lambda: workers.restrictions))
+        add(RestrictionRequests(self.decisions, self.operator, workers, self._generation))
+        paths = process_paths(lambda: self.config, lambda: view.draining) | history_paths(self.history, cluster)
+        ports = partial(port_problems, self.config, self._opened.admin)
+        self.parts.include(problems=ports, paths=paths | view.cache.paths)
         hosts = frozenset(self.config.admin.hosts).union(() if self.admin_tls is None else self.admin_tls.names)
         revocations = None if cluster is None else cluster.revocations
         self.admin_api = AdminApi(view, self.tokens, hosts, self.operator, self.parts.paths, revocations=revocations)
 
     async def run(self) -> None:
-        self.standings.rule_out_backlogs(self._session_history.servers_without_backlog())
+        self.standings.rule_out_backlogs(self.session_history.servers_without_backlog())
         await self.parts.run(self.workers.started)
 
     def retire(self) -> None:
@@ -370,17 +285,6 @@ class Components:
     def save_for_successor(self) -> None:
         self._deployments.save_for_successor()
 
-    async def save_for_next_start(self) -> None:
-        await self.workers.pull_counters()
-        if monotonic() < self.workers.last_death + LONGEST_SILENCE:
-            return  # nobody has counted the requests that it left at the backends
-        with contained("saved state"):
-            self._session_history.save_stop(self.standings.servers_without_backlog(self._abandoned_attempts))
-
-    def _abandoned_attempts(self, pool: str, name: str) -> int:
-        last_minute = self.view.traffic.attempts.of(pool, name)
-        return 0 if last_minute is None else round(last_minute[CODES.index("none")])
-
     def _configure(self, generation: Prepare) -> Iterator[None]:
         """Configure every part for a generation that the workers are about to use.
 
@@ -390,9 +294,9 @@ class Components:
         config, backends = generation.config, generation.backends
         log_before, self.config = self.config.log, config
         self.decisions.configure(config)
-        self._rotation.configure(config)
+        self.plane.rotation.configure(config)
         with contained("traces"):
-            self.traces.configure(config.tracing, generation.files.get(SYSTEM_AUTHORITIES))
+            self.plane.traces.configure(config.tracing, generation.files.get(SYSTEM_AUTHORITIES))
         self._notifier.configure(config.notify)
         self.workers.cache.configure(config)
         self.view.serve_generation(generation.generation, config, backends)
@@ -403,7 +307,7 @@ class Components:
         self.sources.configure(config, backends)
         yield
         self.health.configure(config, backends, generation.files)
-        self._providers.configure(generation)
+        self.plane.providers.configure(generation)
         with contained("certificate expiry"):
             yield from self._certificates.configure(config, generation.files)
         if self.coordination is not None:
@@ -422,7 +326,7 @@ class Components:
         self.operator.removed.update_pools(backends, old.backends, wall())
         yield from self.standings.update_pools(part.pools, backends)
         self.health.update_pools(part, backends, old.backends)
-        self._providers.update_pools(new)
+        self.plane.providers.update_pools(new)
         self.sources.update_pools(part, backends)
 
     def _wanted(self) -> dict[str, bytes]:
@@ -436,33 +340,6 @@ class Components:
     def _generation(self) -> Prepare:
         return self.reloader.generation
 
-    def _current(self) -> tuple[int, Config]:
-        return self.reloader.in_use.number, self.reloader.in_use.table.config
-
-    def _reopen_log(self, path: str) -> None:
-        if not self._missing.has_log(path):
-            log_rotation.reopen_one(path, self.workers.living())
-
     def reopen_moved_logs(self) -> None:
         """Scripts for logrotate ask for a reload. So this comes first, and does not depend on the reload's result."""
         log_rotation.reopen(self.config, self.workers.living(), if_moved=True)
-
-    def _worker_reported(self, slot: int, report: Counters) -> None:
-        with contained("statistics"):
-            self.metrics.add(slot, report.samples)
-        self.standings.results(report.results)
-        RECENT.add(report.events)
-        if report.retiring is not None:
-            self._retiring.reported(slot, report.retiring)
-        if report.recorded is not None:
-            self.view.kept.add(report.recorded.requests, report.recorded.skipped)
-            self.traces.add(report.recorded)
-            add_exemplars(self._counted, report.recorded.requests)
-
-    def _worker_exited(self, slot: int) -> None:
-        """Forget the gauges of the worker. Other workers take over its trial requests."""
-        with contained("statistics"):
-            self.metrics.worker_gone(slot)
-        self.standings.worker_gone(slot)
-        if slot not in self.workers.slots:
-            self.view.forget_worker(slot)

@@ -15,10 +15,9 @@ from balancer.daemon.admin.admin_view import AdminView
 from balancer.daemon.admin.operator import Operator
 from balancer.daemon.admin.own_report import OwnReport
 from balancer.daemon.admin.token_files import TokenFiles
+from balancer.daemon.data_plane import DataPlane
 from balancer.daemon.deployments.cluster_deployments import ClusterDeployments
 from balancer.daemon.deployments.deployments import Deployments
-from balancer.daemon.health.health_checks import HealthChecks
-from balancer.daemon.health.standings import Standings
 from balancer.daemon.loading.loader_messages import Sources
 from balancer.daemon.member_process.member_process import MemberProcess
 from balancer.daemon.part import Part, Stage, Task
@@ -30,8 +29,6 @@ from balancer.daemon.saved_state.state_folder import save_shared
 from balancer.daemon.secret_files import read_credential
 from balancer.daemon.starting.opened import Opened
 from balancer.daemon.workers import limit_memory
-from balancer.daemon.workers.shared_memory import SharedMemory
-from balancer.daemon.workers.worker_slots import Workers
 from balancer.fleet.host import Tried, Wanted
 from balancer.fleet.link import ClusterLink
 from balancer.fleet.parts import ClusterParts
@@ -42,7 +39,6 @@ from balancer.fleet.shared_config.follower import Start
 from balancer.fleet.token_watch import TokenWatch
 from balancer.fleet.values import ListedPurge
 from balancer.telemetry import events
-from balancer.telemetry.aggregate import Aggregate
 from balancer.telemetry.logs import get_logger
 
 log = get_logger()
@@ -69,32 +65,28 @@ class DaemonHost(Part):
         *,
         member: MemberProcess | None,
         token: TokenWatch,
-        counted: Aggregate,
         decisions: AppliedDecisions,
         history: History,
         session_secret: SessionSecret,
-        memory: SharedMemory,
-        workers: Workers,
-        health: HealthChecks,
-        standings: Standings,
+        plane: DataPlane,
     ) -> None:
         self._later = later
         self._decisions = decisions
-        self._cache = workers.cache
-        self._lost_pools = LostPools(health, standings)
+        self._cache = plane.workers.cache
+        self._lost_pools = LostPools(plane.health, plane.standings)
         self._directory = opened.state.path
         self._save_problem = ""
         self.fleet = ClusterParts(
             ClusterLink(settings, None if member is None else member.connections, read_credential),
             self,
             token=token,
-            counted=counted,
+            counted=plane.counted,
             decisions=decisions,
             history=history,
             session_secret=session_secret,
             revocations=opened.state.revocations,
             tell_revocations=(lambda _: None) if member is None else member.set_revocations,
-            limit_memory=limit_memory.attach(memory.limits, memory.rows),
+            limit_memory=limit_memory.attach(plane.memory.limits, plane.memory.rows),
             start=Start(opened.shared, opened.texts, is_fresh=not opened.runtime.inherited),
         )
         self.paths = self.fleet.paths
@@ -132,7 +124,7 @@ class DaemonHost(Part):
     async def purge(self, missed: Callable[[str | None], Sequence[ListedPurge]], newest: str) -> bool:
         for purge in missed(self._cache.last_purge):
             await self._cache.purge(purge, purge.by)
-        self._cache.last_purge = newest
+        self._cache.note_purges_up_to(newest)
         return not self._cache.has_successor
 
     async def apply_again(self, pools: Collection[str] | None = None) -> ReloadResult:

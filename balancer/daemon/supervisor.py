@@ -120,6 +120,7 @@ class Supervisor:
             on_texts=self._keep_texts,
             lifeline=lambda: self._lifeline,
         )
+        self._succession = Succession(self._components)
         self._workers, self._reloader = self._components.workers, self._components.reloader
         self._view, self._member = self._components.view, self._components.member
         tls = self._components.admin_tls
@@ -144,7 +145,7 @@ class Supervisor:
         self._lifeline = self._keeper.open_lifeline()
         self._tasks.start(keep_running("heartbeat", self._heartbeat.run))
         began = monotonic()
-        self._tasks.start(keep_running("traces", self._components.traces.run))  # also while we retire
+        self._tasks.start(keep_running("traces", self._components.plane.traces.run))  # also while we retire
         try:
             if self._predecessor is None and self._lost_supervisor is None:
                 await self._take_sole_resources()
@@ -163,7 +164,7 @@ class Supervisor:
             await self._components.parts.close()
             await self._end_member()
             await self._admin.close()
-            await self._stop.unless_at_once(self._components.traces.finish())
+            await self._stop.unless_at_once(self._components.plane.traces.finish())
             log.info(events.DAEMON_STOPPED, duration_ms=round((monotonic() - began) * 1000))
 
     async def _take_sole_resources(self) -> None:
@@ -250,15 +251,14 @@ class Supervisor:
 
     async def _replace_predecessor(self, predecessor: Predecessor) -> None:
         """Start our workers while the predecessor serves. When all of them are ready, replace the predecessor."""
-        succession = Succession(self._components)
-        succession.listen_to(predecessor)
+        self._succession.listen_to(predecessor)
         starting = asyncio.ensure_future(self._workers.start())
         prepared = asyncio.ensure_future(self._workers.all_prepared())
         await first_of(starting, prepared)
         if starting.done():
             prepared.cancel()
             starting.result()  # this raises the error that prevented the start of the workers
-        succession.take_over(await predecessor.prepared(self._bindings.http3.groups.values()))
+        self._succession.take_over(await predecessor.prepared(self._bindings.http3.groups.values()))
         self._workers.let_accept()
         self._enter(Phase.TAKING_OVER)
         await starting
@@ -283,7 +283,9 @@ class Supervisor:
         log.info(events.UPGRADE_BEGAN, version=__version__)
         successor = Successor(self._keeper, self._workers.cache.offer, self._bindings.http3.adopt)
         addresses, admin = self._bindings.heritage(), self._admin_bindings.heritage()
-        report = InFlightReport(self._components.memory, self._view.backends, self._workers.living, successor.counted)
+        report = InFlightReport(
+            self._components.plane.memory, self._view.backends, self._workers.living, successor.counted
+        )
 
         def states() -> list[KnownBackend]:
             report.start()  # just before the new workers accept, so that they respect `max_connections`
@@ -302,7 +304,7 @@ class Supervisor:
                 self._reload_pending = False
                 self._tasks.start(self._reloader.reload_persistently())
             raise
-        self._components.metrics.relay_to(successor)
+        self._components.plane.metrics.relay_to(successor)
         self._admin.stop_accepting()  # the next command must wait for the successor, because we would refuse it
         self._replaced.set_result((successor, report))
         if self._member.process is not None:
@@ -333,7 +335,7 @@ class Supervisor:
             await successor.pass_on(past for part in self._components.parts.all for past in part.hand_over())
         await self._let_go(keep_folder=successor.has_folder)
         with contained("statistics"):
-            self._components.metrics.send_totals()
+            self._components.plane.metrics.send_totals()
         report.send()
         successor.left(reload=self._reload_pending)
         await self._finish(EXCHANGES_AFTER_UPGRADE, self._config.tunnel_grace)
@@ -351,7 +353,7 @@ class Supervisor:
         self._keeper.keep_sockets([sock.fileno() for each in self._bindings.heritage() for sock in each.sockets])
         self._bindings.close_pipes()
         await step_down(self._workers, self._bindings)
-        await self._components.save_for_next_start()
+        await self._succession.save_for_next_start()
         await self._let_go(keep_folder=False)
         self._keeper.leave()
         await finish(self._workers, self._config.shutdown_grace, self._config.tunnel_grace)
@@ -414,7 +416,7 @@ class Supervisor:
         )
         floating = self._components.floating
         await self._stop.unless_at_once(end() if floating is None else floating.stop_with(end))
-        await self._components.save_for_next_start()
+        await self._succession.save_for_next_start()
 
     async def _finish(self, grace: float, tunnel_grace: float) -> None:
         """Wait until our workers have no exchanges. After a stop signal, only the usual grace periods apply."""

@@ -263,6 +263,6 @@ def test_the_drain_of_an_address_waits_for_old_workers(virtual, monkeypatch, add
     source.set(present=True)
     source.name = address
     source.change(state="drain")
-    virtual.components.metrics.add_old(0, [Sample(BACKEND_IN_FLIGHT, ("app", "app.test:80"), [3.0])])
+    virtual.components.plane.metrics.add_old(0, [Sample(BACKEND_IN_FLIGHT, ("app", "app.test:80"), [3.0])])
     [backend] = virtual.admin("/api/v1/pools")["pools"][0]["backends"]
     assert (backend["in_flight"], backend["drained_addresses"]) == (3, {address: 3})

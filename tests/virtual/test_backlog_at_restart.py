@@ -5,6 +5,7 @@ import json
 import pytest
 
 from balancer import clock
+from balancer.daemon.succession import Succession
 from tests.support.virtual.backends import SILENT
 from tests.support.virtual.daemon import virtual_daemon
 from tests.support.virtual.logged_in import ip, log_in, run_servers, site
@@ -25,7 +26,7 @@ def log_in_and_stop(folder, *, target=None, leaves=False):
             call = virtual.begin(target)
             if leaves:
                 call.leave()
-        virtual.run(virtual.components.save_for_next_start())
+        virtual.run(Succession(virtual.components).save_for_next_start())
     return user
 
 

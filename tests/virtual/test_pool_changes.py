@@ -126,7 +126,7 @@ def _state(virtual: VirtualDaemon) -> dict[str, object]:
     statuses = virtual.run(parts.view.pools())
     return {
         "pools": generation.config.pools,
-        "slots": sorted(parts.slots._backends.names()),
+        "slots": sorted(parts.plane.slots._backends.names()),
         "checks": sorted(places[slot] for slot in parts.health._schedule._entries),
         "names": (sorted(parts.sources.name_refresh._schedule._names), sorted(parts.sources.dead_names._of_name)),
         "saved": sorted(descriptions.words(parts.decisions._read(()), {})),
@@ -323,7 +323,7 @@ def test_endless_changes_reuse_slots_and_memory_beside_an_endless_request(
     assert served_by(virtual) == {"pod159"}
     assert not endless.done
     assert {name for _, name in with_metrics(virtual) if name.startswith("pod")} == {"pod159"}
-    assert len(virtual.components.slots._backends.names()) == 3
+    assert len(virtual.components.plane.slots._backends.names()) == 3
     gone = {f"pod{number}" for number in range(100, 150)}
     assert not [one.name for one in gc.get_objects() if type(one) is BackendState and one.name in gone]
 

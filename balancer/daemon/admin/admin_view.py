@@ -69,9 +69,7 @@ from balancer.daemon.admin.process_usage import ProcessUsage
 from balancer.daemon.admin.suspects import Suspects
 from balancer.daemon.health.standings import Standings
 from balancer.daemon.part import Finder, Precondition
-from balancer.daemon.sources.containers.container_routes import ContainerRoutes
-from balancer.daemon.sources.kubernetes.service_backends import ServiceBackends
-from balancer.daemon.sources.names.backend_names import BackendNames
+from balancer.daemon.sources.all_sources import AllSources
 from balancer.daemon.workers.shared_memory import Area, SharedMemory
 from balancer.daemon.workers.worker_slots import Workers
 from balancer.protocols.http2 import session as http2
@@ -110,12 +108,10 @@ class AdminView:
         standings: Standings,
         *,
         operator: Operator,
-        names: BackendNames,
         further_problems: Sequence[Finder],
         preconditions: Sequence[Precondition],
         automatic: AutomaticCertificates,
-        containers: ContainerRoutes,
-        kubernetes: ServiceBackends,
+        sources: AllSources,
         parts: ClusterParts | None,
         member_pid: Callable[[], int | None],
         floating: Callable[[], FloatingStatus | None] = lambda: None,
@@ -147,7 +143,7 @@ class AdminView:
         self._first_slots: dict[int, tuple[str, str]] = {}
         self._standings = standings
         self._operator = operator
-        self._names = names
+        self._sources = sources
         now = monotonic()
         self.traffic = Traffic(self.counted, now)
         self._failing = FailingRequests(self.counted, now, self.traffic.requests)
@@ -174,7 +170,6 @@ class AdminView:
         self._refused: Problem | None = None
         self._further_problems = further_problems
         self._automatic = automatic
-        self._containers, self._kubernetes = containers, kubernetes
         self._drained = None if parts is None else parts.drained_work
         self._aggregated = Coalesced(self._aggregate)
         self._set_initial_metrics()
@@ -322,7 +317,7 @@ class AdminView:
             pools = [pool for pool in pools if pool.name not in resting]
         listed = await self.problem_view.listed(own, pools)
         with contained("problems"):
-            return [self._kubernetes.reworded(problem) for problem in self._udp.reworded(listed)]
+            return [self._sources.kubernetes.reworded(problem) for problem in self._udp.reworded(listed)]
         return listed
 
     async def survey(self) -> list[Problem]:
@@ -402,7 +397,7 @@ class AdminView:
         return self._udp.statuses()
 
     def containers(self) -> ContainerList:
-        return self._containers.shown()
+        return self._sources.containers.shown()
 
     async def coordination(self) -> CoordinationStatus | None:
         return None if self._parts is None else await self._parts.survey.status()
@@ -538,7 +533,7 @@ class AdminView:
             operator=operator.values,
             recent=self.traffic.attempts.of,
             idle=Lately(seconds=seconds),
-            why_unresolved=lambda backend: self._names.why_unresolved(backend.looked_up),
+            why_unresolved=lambda backend: self._sources.names.why_unresolved(backend.looked_up),
             elsewhere=lambda pool, name: {} if self._drained is None else self._drained.elsewhere(pool, name),
             faults=self._standings.faults,
             health=self._standings.health,

@@ -13,12 +13,13 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from balancer.admin.api import Paths, json_response
+from balancer.admin.api import json_response
 from balancer.admin.change_requests import BadRequestError, decoded_body
 from balancer.admin.status import BackendStatus
 from balancer.clock import monotonic
 from balancer.config.model import ResolvedBackend
 from balancer.daemon.messages.worker import Prepare, Restrict
+from balancer.daemon.part import Part
 from balancer.diagnosis.explaining.backends import Running
 from balancer.diagnosis.explaining.explanation import Explanation, PoolShares
 from balancer.diagnosis.explaining.question import Asked, Question, QuestionError, checked
@@ -33,7 +34,7 @@ _BACKENDS_PER_TURN: Final = 2000
 _QUESTION_LIKE: Final = '{"method": "GET", "url": "http://shop.example/cart", "headers": ["Accept: text/html"]}'
 
 
-class Explanations:
+class Explanations(Part):
     """Explains requests. `generation` returns the configuration in use, and `backends_of` the state of a pool's
     backends. `standing` returns the standing of the backend in a slot, or None if no backend has this slot.
     """
@@ -51,7 +52,7 @@ class Explanations:
         self._restrictions = restrictions
         self._turn = asyncio.Lock()
         self._thread = ThreadPoolExecutor(1, "explain")  # the thread starts with the first question
-        self.paths: Paths = {"/api/v1/explain": {"POST": self._answer}}
+        self.paths = {"/api/v1/explain": {"POST": self._answer}}
 
     async def _answer(self, request: Request) -> Response:
         try:

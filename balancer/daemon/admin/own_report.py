@@ -8,12 +8,13 @@ from msgspec.structs import replace
 
 from balancer import __version__
 from balancer.admin import balancers
-from balancer.admin.api import Paths, json_response, reading
+from balancer.admin.api import json_response, reading
 from balancer.admin.coalescing import Coalesced
 from balancer.admin.problems.kinds import OF_OTHERS, Problem
 from balancer.admin.status import Lately
 from balancer.clock import monotonic
 from balancer.daemon.admin.admin_view import AdminView
+from balancer.daemon.part import Part
 from balancer.fleet.presence.report import PROBLEMS_MAX, TEXT_MAX, Report, name_of
 from balancer.transport.api.http_server import Request, Response
 
@@ -24,8 +25,8 @@ if TYPE_CHECKING:  # a balancer without a cluster does not import these modules
 MEASURE_EVERY: Final = 5.0  # seconds; traffic and problems cost more than the rest of a report
 
 
-class OwnReport:
-    """`served()` describes our certificates by host. `paths` are those of the admin API."""
+class OwnReport(Part):
+    """`served()` describes our certificates by host."""
 
     def __init__(self, view: AdminView, cluster: ClusterParts | None, served: Callable[[], dict[str, str]]) -> None:
         self._view = view
@@ -38,7 +39,7 @@ class OwnReport:
         self._reported: Sequence[Problem] | None = None  # the problems from which `_incidents` were made
         self._incidents: tuple[Incidents, tuple[str, ...]] = ({}, ())
         self._measure = Coalesced(self._measure_now)
-        self.paths: Paths = {balancers.PATH: reading(self._balancers)}
+        self.paths = {balancers.PATH: reading(self._balancers)}
 
     async def current(self) -> Report:
         view, cluster = self._view, self._cluster

@@ -8,7 +8,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from balancer.admin.api import Paths, json_response, reading
+from balancer.admin.api import json_response, reading
 from balancer.admin.change_requests import BadRequestError, author_of, decoded_body
 from balancer.admin.changes import RefusedChangeError
 from balancer.admin.restrictions import PATH, Decided, Order
@@ -19,6 +19,7 @@ from balancer.config.schema import addresses
 from balancer.config.schema.scalars import duration, shown
 from balancer.daemon.admin.operator import Operator
 from balancer.daemon.messages.worker import Prepare, Restrict
+from balancer.daemon.part import Part
 from balancer.daemon.saved_state.applied_decisions import AppliedDecisions
 from balancer.daemon.workers.worker_slots import Workers
 from balancer.fleet.decisions.decision import Decision
@@ -38,7 +39,7 @@ _NAMES_MAX: Final = 10
 _CLOCK_CHECK: Final = 1.0  # seconds
 
 
-class RestrictionRequests:
+class RestrictionRequests(Part):
     """`generation()` returns the generation in use."""
 
     def __init__(
@@ -50,7 +51,7 @@ class RestrictionRequests:
         self._generation = generation
         self._networks: dict[str, str] = {}  # of the blocks in force, by name; parsing all again would be slow
         self._clock_check: asyncio.TimerHandle | None = None
-        self.paths: Paths = {PATH: {**reading(self._list), "POST": self._obey}}
+        self.paths = {PATH: {**reading(self._list), "POST": self._obey}}
         live.on_restrictions(self._publish)
         self._publish()
 

@@ -90,6 +90,9 @@ class SharedCache:
         log.info(events.CACHE_PURGED, url=purge.url, prefix=purge.prefix, entries=entries, by=by)
         return entries
 
+    def note_purges_up_to(self, newest: str) -> None:
+        self.last_purge = newest
+
     def _open_empty(self) -> None:
         try:
             store = OpenStore(Memory.create(), self._settings)

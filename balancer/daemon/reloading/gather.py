@@ -6,7 +6,6 @@ Invariant: the configuration in use stays as it is. A dry run leaves no answer o
 """
 
 import asyncio
-from collections.abc import Sequence
 from dataclasses import dataclass
 
 import msgspec
@@ -23,10 +22,8 @@ from balancer.daemon.reloading.deployed_pools import DeployedPools
 from balancer.daemon.reloading.inputs import Cause, Change, Inputs, Proposal
 from balancer.daemon.reloading.plan import Target
 from balancer.daemon.saved_state.applied_decisions import AppliedDecisions, Edit, LivePlan
-from balancer.daemon.sources.containers.container_routes import ContainerRoutes
-from balancer.daemon.sources.found_backends import FoundBackends, Listing
-from balancer.daemon.sources.names.backend_names import TIMEOUT, BackendNames
-from balancer.daemon.sources.source import Source
+from balancer.daemon.sources.all_sources import AllSources
+from balancer.daemon.sources.names.backend_names import TIMEOUT
 from balancer.daemon.workers.backend_slots import Resolution
 from balancer.fleet.saved.session_secret import SessionSecret
 
@@ -39,10 +36,7 @@ NEW_NAME_TIMEOUT = 1.0
 class Gatherer:
     loader: Loader
     functions: Functions
-    names: BackendNames
-    sources: Sequence[Source]
-    found: FoundBackends
-    containers: ContainerRoutes
+    sources: AllSources
     live: AppliedDecisions
     health: HealthChecks
     certificates: AutomaticCertificates
@@ -59,13 +53,13 @@ class Gatherer:
         """Raises NotUsableError. Call `settle` in any case."""
         file = await self._with_functions(file, may_fail=False)
         # Names come first, because they may take seconds, in which a list of pods would become stale.
-        names = await self.names.prefetch(file.config, self._with_live_backends)
-        return Proposal(file, names, await self._ask_sources(file.config))
+        names = await self.sources.names.prefetch(file.config, self._with_live_backends)
+        return Proposal(file, names, await self.sources.prepare(file.config))
 
     async def propose_first(self, file: GoodConfig, *, is_upgrade: bool) -> Proposal:
         """Like `propose`. Nothing serves yet, so `gather` can wait for DNS."""
         file = await self._with_functions(file, may_fail=not is_upgrade)
-        return Proposal(file, listings=await self._ask_sources(file.config))
+        return Proposal(file, listings=await self.sources.prepare(file.config))
 
     async def settle(self, in_use: Prepare) -> None:
         """End what a proposal has started in vain."""
@@ -80,18 +74,11 @@ class Gatherer:
     def _with_live_backends(self, config: Config) -> Config:
         return self.live.plan(config).config
 
-    async def _ask_sources(self, file: Config) -> dict[str, Listing]:
-        listings: dict[str, Listing] = {}
-        for source in self.sources:
-            listings |= await source.prepare(file)
-        self.found.propose(file, listings)
-        return listings
-
     async def gather(self, change: Change, proposal: Proposal) -> Inputs:
         """Raises NotUsableError, and the exceptions of the change's `edit`."""
-        extended = await self.containers.extend(proposal.file.config)
+        extended = await self.sources.containers.extend(proposal.file.config)
         if change.cause is Cause.COMPARISON:
-            live = self.live.plan(self.names.expanded(extended), discard=change.discard_live)
+            live = self.live.plan(self.sources.names.expanded(extended), discard=change.discard_live)
             resolution = Resolution({})
         else:
             live, resolution = await self._look_up(change, extended, proposal)
@@ -119,18 +106,22 @@ class Gatherer:
         again = cause is Cause.START
         keep = not cause.is_dry
         timeout = TIMEOUT if again else NEW_NAME_TIMEOUT
-        expanded = await self.names.expand(config, again=again, keep=keep, timeout=timeout, fetched=fetched)
+        expanded = await self.sources.names.expand(config, again=again, keep=keep, timeout=timeout, fetched=fetched)
         live = self.live.plan(expanded, discard=change.discard_live, edit=change.edit)
         if cause.reads_file and live.kept.deployed:
-            review = await DeployedPools(self.names, self.health, proposal.file.files).review(live.kept, live.file)
+            review = await DeployedPools(self.sources.names, self.health, proposal.file.files).review(
+                live.kept, live.file
+            )
             live = self.live.plan(expanded, review=review, edit=change.edit)
-        return live, await self.names.resolve(live.config, again=again, keep=keep, timeout=timeout, fetched=fetched)
+        return live, await self.sources.names.resolve(
+            live.config, again=again, keep=keep, timeout=timeout, fetched=fetched
+        )
 
     async def gather_pools(self, part: Config, edit: Edit | None) -> Inputs:
         """Like `gather`, in O(backends of `part`)."""
-        expanded = await self.names.expand(part, again=False, timeout=NEW_NAME_TIMEOUT)
+        expanded = await self.sources.names.expand(part, again=False, timeout=NEW_NAME_TIMEOUT)
         live = self.live.plan(expanded, edit=edit, is_part=True)
-        resolution = await self.names.resolve(live.config, again=False, timeout=NEW_NAME_TIMEOUT)
+        resolution = await self.sources.names.resolve(live.config, again=False, timeout=NEW_NAME_TIMEOUT)
         return Inputs(
             cause=Cause.REAPPLY,
             file=GoodConfig(part),
@@ -142,6 +133,6 @@ class Gatherer:
 
     def follow(self, target: Target) -> None:
         """Keep the containers, names and certificates of `target` up to date, because it is in use."""
-        self.containers.use(target.as_read)
-        self.names.use(target.config, target.resolution)
+        self.sources.containers.use(target.as_read)
+        self.sources.names.use(target.config, target.resolution)
         self.certificates.use(target.config)

@@ -216,7 +216,7 @@ class Reloader:
         async with self._one_at_a_time:
             if self._closed:
                 return self._stopping()
-            extended = await self._gatherer.containers.extend(self._as_read)
+            extended = await self._gatherer.sources.containers.extend(self._as_read)
             pools = self._extended.with_other_backends(extended)
             if pools is not None:
                 return await self._change_pools(pools)
@@ -234,7 +234,7 @@ class Reloader:
         """Refuse all later changes. Call this when the daemon accepts no more connections."""
         self.end_reloads()
         self._closed = True
-        self._gatherer.names.forget()
+        self._gatherer.sources.names.forget()
 
     # ---- the steps
 
@@ -323,7 +323,7 @@ class Reloader:
             return self._refuse(Cause.REAPPLY, error)
         self._extended.update(pools)
         self._incomplete = target.incomplete
-        self._gatherer.names.update_pools(target.config, target.resolution)
+        self._gatherer.sources.names.update_pools(target.config, target.resolution)
         words += target.live.ended
         self._log_change(words, began)
         return ReloadResult(True, self.in_use.number, words, [])

@@ -11,7 +11,7 @@ from balancer.config.model import Config, ResolvedBackend
 from balancer.daemon.part import Part, Stage, Task
 from balancer.daemon.privileges import runtime_dir
 from balancer.daemon.sources.containers.container_routes import ContainerRoutes
-from balancer.daemon.sources.found_backends import FoundBackends
+from balancer.daemon.sources.found_backends import FoundBackends, Listing
 from balancer.daemon.sources.kubernetes.service_backends import ServiceBackends
 from balancer.daemon.sources.names.backend_names import BackendNames
 from balancer.daemon.sources.names.dead_names import DeadNames
@@ -50,6 +50,13 @@ class AllSources(Part):
 
             self.each.append(Discovery(cluster.link, found, folder))
         self._context = context
+
+    async def prepare(self, file: Config) -> dict[str, Listing]:
+        listings: dict[str, Listing] = {}
+        for source in self.each:
+            listings |= await source.prepare(file)
+        self.found.propose(file, listings)
+        return listings
 
     def configure(self, config: Config, backends: Sequence[ResolvedBackend]) -> None:
         """No other task may run in between, or a pool's former source could replace the new list."""

@@ -178,7 +178,7 @@ class VirtualDaemon:
 
         self.run(cancel_all())
         self.processes.kill()
-        self.components.memory.close()
+        self.components.plane.memory.close()
         # Real processes leave these sockets to their exit. Here, about 50 would stay until a garbage collection.
         for inbox, outlet in self.components.workers._inboxes:
             inbox.close()

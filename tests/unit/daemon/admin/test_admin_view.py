@@ -17,8 +17,7 @@ from balancer.daemon.admin.removed_backends import RemovedBackends
 from balancer.daemon.cache.shared_cache import SharedCache
 from balancer.daemon.health.standings import Standings
 from balancer.daemon.messages.worker import BackendStates, Restrict
-from balancer.daemon.sources.containers.container_routes import ContainerRoutes
-from balancer.daemon.sources.kubernetes.service_backends import ServiceBackends
+from balancer.daemon.sources.all_sources import AllSources
 from balancer.daemon.sources.names.backend_names import BackendNames
 from balancer.daemon.workers.shared_memory import Area, SharedMemory
 from balancer.daemon.workers.worker_slots import Workers
@@ -75,12 +74,10 @@ def view_of(
             Operator,
             SimpleNamespace(removed=RemovedBackends(lambda slot: 0), values=NO_CHANGES, conditions=lambda *_: {}),
         ),
-        names=BackendNames(),
+        sources=cast(AllSources, SimpleNamespace(names=BackendNames())),
         further_problems=(),
         automatic=cast(AutomaticCertificates, None),
-        containers=cast(ContainerRoutes, None),
         preconditions=(),
-        kubernetes=cast(ServiceBackends, None),
         parts=None,
         member_pid=lambda: None,
     )

@@ -42,9 +42,10 @@ from balancer.daemon.reloading.gather import Gatherer
 from balancer.daemon.reloading.reload import Reloader
 from balancer.daemon.saved_state.applied_decisions import AppliedDecisions, Edit, LivePlan
 from balancer.daemon.saved_state.session_history import SessionHistory
-from balancer.daemon.sources.containers.container_routes import ContainerRoutes
+from balancer.daemon.sources.all_sources import AllSources
 from balancer.daemon.sources.found_backends import FoundBackends
 from balancer.daemon.sources.names.backend_names import BackendNames
+from balancer.daemon.sources.source import SourceContext
 from balancer.daemon.workers.listening_sockets import ListeningSockets, Rebinding
 from balancer.daemon.workers.retiring_slots import RetiringSlots
 from balancer.daemon.workers.shared_lock import SharedLock
@@ -231,14 +232,20 @@ class Scene:
         self.results: list[ReloadResult] = []
         self.live = FakeLive()
         self.resolver = Resolver(app=["10.0.0.1"])
-        containers = ContainerRoutes(folder.path)
+        sources = AllSources(
+            FoundBackends(Aggregate()),
+            folder.path,
+            Aggregate(),
+            Random(1),
+            context=cast(SourceContext, None),
+            serves=bool,
+            cluster=None,
+        )
+        sources.names = BackendNames(self.resolver)
         gatherer = Gatherer(
             loader=cast(Loader, self.loader),
             functions=Functions(folder.path, lambda: 0),
-            names=BackendNames(self.resolver),
-            sources=[containers],
-            found=FoundBackends(Aggregate()),
-            containers=containers,
+            sources=sources,
             live=cast(AppliedDecisions, self.live),
             health=cast(HealthChecks, FakeHealth()),
             certificates=AutomaticCertificates(
