@@ -84,7 +84,7 @@ class Compaction:
             await sleep_about(bounds.look)
             (standing,) = await self._client.status()
             # If the member does not answer, for example because it restarts, ask again later. If this balancer loses
-            # the duty meanwhile, `Duties` cancels this method.
+            # the duty meanwhile, `Duty` cancels this method.
             if standing.status is None:
                 continue
             revision, size = standing.status.header.revision, standing.status.dbSize

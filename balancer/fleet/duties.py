@@ -36,43 +36,38 @@ type Relief = Callable[[], Awaitable[None]]
 """Makes room in a full store. Every balancer may do this, because no balancer can win a duty in a full store."""
 
 
-class Duties:
-    """All duties by name. Add them before `run`. The program defines the duties. They cannot be configured."""
+class Duty:
+    """`work` runs at only one balancer at a time, but `in_full_store` may run at several."""
 
-    def __init__(self, link: ClusterLink, counted: Aggregate) -> None:
+    def __init__(
+        self, link: ClusterLink, counted: Aggregate, name: str, work: Work, *, in_full_store: Relief | None = None
+    ) -> None:
         self._link = link
         self._counted = counted
-        self._works: dict[str, Work] = {}
-        self._reliefs: dict[str, Relief] = {}
-
-    def add(self, duty: str, work: Work, *, in_full_store: Relief | None = None) -> None:
-        """Add a duty. `work` runs at only one balancer at a time, but `in_full_store` may run at several."""
-        self._works[duty] = work
-        if in_full_store is not None:
-            self._reliefs[duty] = in_full_store
-        self._show(duty, here=False)
+        self._name = name
+        self._work = work
+        self._relief = in_full_store
+        self._show(here=False)
 
     async def run(self) -> None:
-        """Take part in the elections for all duties, until cancelled. After the cancellation, give up all duties."""
-        async with asyncio.TaskGroup() as tasks:
-            for duty, work in self._works.items():
-                tasks.create_task(self._link.keep(f"duty {duty}", partial(self._campaign, duty, work)))
+        """Take part in the elections, until cancelled. Then give up the duty."""
+        await self._link.keep(f"duty {self._name}", self._campaign)
 
-    async def _campaign(self, duty: str, work: Work, reached: Reached) -> None:
+    async def _campaign(self, reached: Reached) -> None:
         """Take part in the election for a duty. After winning it, do the work."""
-        election = self._link.client.election(DUTIES.at(duty), interrupt=False)  # `_serve` cancels the work
+        election = self._link.client.election(DUTIES.at(self._name), interrupt=False)  # `_serve` cancels the work
         failure: CoordinationError | None = None
         try:
             async with AsyncExitStack() as held:
                 leadership = await self._win(election, held, reached)
-                failure = await self._serve(duty, work, leadership)
+                failure = await self._serve(leadership)
         except LockLostError:
             pass  # `_serve` has already logged the error
         except RefusedError as error:
             if error.message != NO_SPACE.message:
                 raise
-            if duty in self._reliefs:
-                await self._reliefs[duty]()
+            if self._relief is not None:
+                await self._relief()
         await asyncio.sleep(REST)
         if failure is not None:
             raise failure
@@ -93,17 +88,17 @@ class Duties:
             except NotReachedError:  # a single try has only a second, and a busy cluster needs its duties too
                 return await held.enter_async_context(campaign())
 
-    async def _serve(self, duty: str, work: Work, leadership: Leadership) -> CoordinationError | None:
+    async def _serve(self, leadership: Leadership) -> CoordinationError | None:
         """Do the work as leader.
 
         Return the error if the work fails. Return None if it completes or leadership is lost.
         """
         reason = "it failed"
-        self._show(duty, here=True)
-        log.info(events.DUTY_BEGAN, duty=duty, token=leadership.token)
+        self._show(here=True)
+        log.info(events.DUTY_BEGAN, duty=self._name, token=leadership.token)
         try:
             async with leadership.while_held():
-                await work(leadership.guard)
+                await self._work(leadership.guard)
             reason = "it is done"
         except LockLostError as lost:
             reason = leadership.why or str(lost)
@@ -114,9 +109,9 @@ class Duties:
             reason = "this balancer stops"
             raise
         finally:
-            self._show(duty, here=False)
-            log.info(events.DUTY_ENDED, duty=duty, reason=reason)
+            self._show(here=False)
+            log.info(events.DUTY_ENDED, duty=self._name, reason=reason)
         return None
 
-    def _show(self, duty: str, *, here: bool) -> None:
-        self._counted.set(metrics.CLUSTER_DUTY, (duty,), float(here))
+    def _show(self, *, here: bool) -> None:
+        self._counted.set(metrics.CLUSTER_DUTY, (self._name,), float(here))

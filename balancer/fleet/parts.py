@@ -7,7 +7,7 @@ from balancer.admin.authors import Author
 from balancer.admin.deployments import Relayed
 from balancer.config.model import Config
 from balancer.fleet.compaction import Compaction
-from balancer.fleet.duties import Duties
+from balancer.fleet.duties import Duty
 from balancer.fleet.host import Decisions, Host, StateFile
 from balancer.fleet.key_space import KeySpace
 from balancer.fleet.link import ClusterLink, warn_of_faults
@@ -72,7 +72,6 @@ class ClusterParts:
         self.revocations = RevokedCredentials(keys, self.roster, revocations, tell_revocations)
         self.told = ToldIncidents(keys)
         self.survey = Survey(link, self.nodes, self.membership)
-        self.duties = Duties(link, counted)
         self.changes = ClusterDecisions(keys, decisions, self.membership.balancers, host.apply_again)
         self.history = ClusterHistory(keys, history)
         self.drained_work = DrainedWork(keys, self.changes, host.work_at)
@@ -93,9 +92,10 @@ class ClusterParts:
             rotation=self.rotation,
         )
         self.paths = self.rotation.paths | self.revocations.paths | self.shared.paths
+        self._duty = None
         if link.compacts:
             compaction = Compaction(link.client)
-            self.duties.add("compaction", compaction.work, in_full_store=compaction.make_room)
+            self._duty = Duty(link, counted, "compaction", compaction.work, in_full_store=compaction.make_room)
 
     async def _obey(self, pool: str, order: str, author: Author) -> Relayed:
         if pool == SHARED_CONFIG:
@@ -113,7 +113,6 @@ class ClusterParts:
             "cluster releases": self.releases.run,
             "missing balancers": self.roster.run,
             "cluster messages": self.told.run,
-            "cluster duties": self.duties.run,
             "cluster changes": self.changes.run,
             "cluster history": self.history.run,
             "cluster drains": self.drained_work.run,
@@ -123,6 +122,8 @@ class ClusterParts:
             "stored deployments": self.deployments.mirror.run,
             "cluster sessions": self.session_secret.run,
         }
+        if self._duty is not None:
+            works["cluster duties"] = self._duty.run
         if self.token.path is not None:
             works["token rotation"] = self.rotation.run
         if self.link.embedded or self.token.path is not None:

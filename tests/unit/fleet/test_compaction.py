@@ -13,7 +13,7 @@ from balancer.client.errors import LockLostError, RefusedError
 from balancer.client.kv import created_at, exists, missing
 from balancer.cluster.store.requests import Compare
 from balancer.fleet.compaction import Bounds, Compaction, Progress
-from balancer.fleet.duties import Duties
+from balancer.fleet.duties import Duty
 from balancer.fleet.keys import COMPACTION
 from balancer.telemetry import events, metrics
 from balancer.telemetry.aggregate import Aggregate
@@ -176,8 +176,7 @@ def test_a_full_store_is_compacted_although_no_balancer_can_get_the_duty() -> No
         await fill(store, client)
         link = store.link("n1")
         counted, compaction = Aggregate(), Compaction(link.client)
-        duties = Duties(link, counted)
-        duties.add("compaction", compaction.work, in_full_store=compaction.make_room)
+        duties = Duty(link, counted, "compaction", compaction.work, in_full_store=compaction.make_room)
         running = asyncio.create_task(duties.run())
         await until(lambda: counted.values(metrics.CLUSTER_DUTY, ("compaction",))[0])
         await write(client, 10, size=900)
@@ -200,8 +199,7 @@ def test_a_store_that_stays_full_is_not_reported_repeatedly() -> None:
                     await client.put(f"k{size} {number}", b"x" * size)
         link = store.link("n1")
         compaction = Compaction(link.client)
-        duties = Duties(link, Aggregate())
-        duties.add("compaction", compaction.work, in_full_store=compaction.make_room)
+        duties = Duty(link, Aggregate(), "compaction", compaction.work, in_full_store=compaction.make_room)
         with capture_logs() as logged:
             running = asyncio.create_task(duties.run())
             await asyncio.sleep(60)

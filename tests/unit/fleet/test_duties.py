@@ -10,7 +10,7 @@ from structlog.testing import capture_logs
 from balancer.client.kv import put
 from balancer.cluster.store.refusals import NO_SPACE
 from balancer.cluster.store.requests import Compare
-from balancer.fleet.duties import REST, Duties
+from balancer.fleet.duties import REST, Duty
 from balancer.fleet.keys import DUTIES
 from balancer.telemetry import events, metrics
 from balancer.telemetry.aggregate import Aggregate
@@ -25,8 +25,7 @@ class Balancer:
         self.name = name
         self.link: VirtualLink = store.link(name)
         self.counted = Aggregate()
-        self.duties = Duties(self.link, self.counted)
-        self.duties.add("sweep", self.work)
+        self.duties = Duty(self.link, self.counted, "sweep", self.work)
         self.guard: Compare | None = None
         self.guards: list[Compare] = []
         self.began = self.ended = 0.0
@@ -251,8 +250,7 @@ def test_an_internal_error_ends_the_duties() -> None:
             alone.do = wrong  # type: ignore[method-assign]
             await asyncio.wait([alone.running])
             error = alone.running.exception()
-            assert isinstance(error, ExceptionGroup)
-            assert isinstance(error.exceptions[0], KeyError)
+            assert isinstance(error, KeyError)
             assert alone.shown == 0
             await alone.link.close()
 

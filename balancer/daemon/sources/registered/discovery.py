@@ -15,9 +15,9 @@ from balancer.cluster.store.errors import CoordinationError
 from balancer.cluster.store.responses import Event, EventType, RangeResponse
 from balancer.config.model import Config, ResolvedBackend
 from balancer.daemon.privileges.runtime_dir import REGISTERED_BACKENDS
+from balancer.daemon.saved_state.cache_file import CacheFile
 from balancer.daemon.sources.found_backends import FoundBackends, Listing
 from balancer.daemon.sources.source import Source, SourceContext
-from balancer.disk.saved_json import UnreadableJsonError, replace_file
 from balancer.fleet.link import ClusterLink, ReadAgainError
 from balancer.fleet.registered.prefix_guards import PrefixGuards
 from balancer.fleet.registered.registrations import KEYS_MAX, Registrations, from_bytes, to_bytes
@@ -36,7 +36,9 @@ class Discovery(Source):
 
     def __init__(self, link: ClusterLink, found: FoundBackends, folder: Path) -> None:
         self._link = link
-        self._path = folder / REGISTERED_BACKENDS
+        self._file = CacheFile(
+            folder / REGISTERED_BACKENDS, events.REGISTRATIONS_UNREADABLE, events.REGISTRATIONS_NOT_SAVED
+        )
         self._found = found
         self._guards = PrefixGuards(link)
         self._prefixes: dict[str, str] = {}  # by pool
@@ -45,7 +47,6 @@ class Discovery(Source):
         self._followed: dict[tuple[str, str], asyncio.Task[None]] = {}  # the running tasks, by pool and prefix
         self._saved = b""
         self._saving: asyncio.TimerHandle | None = None
-        self._read_error = ""
         self._has_started = False
         self._context: SourceContext | None = None
         self._changed: set[str] = set()  # the pools whose registrations `found` does not have yet
@@ -189,28 +190,18 @@ class Discovery(Source):
         if not owns_file or not any(pool in self._known for pool in pools):
             return
         data = to_bytes(self._known)
-        if data == self._saved:
-            return
-        try:
-            replace_file(self._path, data if any(known.backends for known in self._known.values()) else None)
-        # The daemon continues: the backends stay in use, and the next daemon reads them from the cluster.
-        except OSError as error:
-            log.warning(events.REGISTRATIONS_NOT_SAVED, path=str(self._path), error=error.strerror or str(error))
+        if data != self._saved:
+            self._file.save(data if any(known.backends for known in self._known.values()) else None)
         self._saved = data
 
     def _load(self) -> dict[str, Registrations]:
         """Return the saved registrations, or nothing if the file has not changed."""
-        try:
-            before, self._saved = self._saved, self._path.read_bytes()
-            if not before or before != self._saved:
-                return from_bytes(self._saved)
-        except FileNotFoundError:
-            pass
-        except (OSError, UnreadableJsonError) as error:
-            if str(error) != self._read_error:
-                log.warning(events.REGISTRATIONS_UNREADABLE, path=str(self._path), error=str(error))
-            self._read_error = str(error)
-        return {}
+
+        def parse(data: bytes) -> dict[str, Registrations]:
+            before, self._saved = self._saved, data
+            return {} if before and before == data else from_bytes(data)
+
+        return self._file.load(parse) or {}
 
 
 def _prefixes(config: Config) -> dict[str, str]:
