@@ -60,6 +60,13 @@ class Log:
             return self._entries[position - 1].term if index <= self.last_index else UNKNOWN
         return self.base_term if position == 0 else UNKNOWN
 
+    def contradicts(self, commit: int, index: int, term: int) -> bool:
+        """Whether a log with an entry of `term` at `index` differs from the entries up to `commit`."""
+        if not 0 < index <= commit:
+            return False
+        known = self.term_at(index)
+        return term > self.base_term if known == UNKNOWN else term != known  # terms never decrease
+
     def entry(self, index: int) -> Entry:
         return self._entries[index - self.base_index - 1]
 

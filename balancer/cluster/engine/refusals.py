@@ -36,5 +36,16 @@ class SafetyBrokenError(BalancerError):
     """A member lost data or sent false data. No engine can handle this, and continuing could spread the damage."""
 
 
+class DivergedError(SafetyBrokenError):
+    """The leader's log contradicts an entry that is committed here. So a majority has forgotten confirmed writes."""
+
+    def __init__(self, index: int, commit: int) -> None:
+        super().__init__(
+            f"the leader's log differs at {index}, but entries up to {commit} are committed here. A majority has lost "
+            "confirmed writes, probably by going back to old disk snapshots. To keep this member's data, first run "
+            "`balancer cluster snapshot save FILE --data-dir DIR` on this machine"
+        )
+
+
 class RestoreError(BalancerError):
     """The data on disk is not a valid state of a member."""

@@ -8,7 +8,27 @@ from collections.abc import Sequence
 
 from balancer.cluster.engine.limits import ENTRY_OVERHEAD
 from balancer.cluster.engine.log_entry import Entry, EntryKind
+from balancer.cluster.engine.refusals import DivergedError
+from balancer.cluster.paxos.message import Accept, Fetch, Fetched, Heartbeat, Message
 from balancer.cluster.paxos.state import State
+
+
+def is_foreign(state: State, message: Message) -> bool:
+    """Whether the sender has other chosen values than this member. Raises DivergedError if the sender is the leader.
+
+    Paxos excludes this as long as a majority keeps its disks. Nothing may be learned from such a member.
+    """
+    if type(message) is Fetch:
+        return False  # the answer shows the difference to the sender
+    index = message.chosen
+    if type(message) is Fetched and message.entries:
+        index = message.entries[0].index - 1
+    if not message.known_term or not state.log.contradicts(state.chosen, index, message.known_term):
+        return False
+    leads = type(message) in (Accept, Heartbeat) or message.sender == state.leader
+    if leads and message.term >= state.promised:
+        raise DivergedError(index, state.chosen)
+    return True
 
 
 def learn(state: State, chosen: int, ballot: int) -> None:

@@ -2,6 +2,10 @@
 
 In every message, `term` is the highest ballot that the sender has promised. The sender knows the values of all slots
 up to `chosen`.
+
+`known_term` lets the receiver notice that their chosen values differ. It is the term of the value in slot `chosen`, or
+in `Fetched` of the value before the first entry. 0 means that the sender does not say. It is the last field, and
+releases that do not know it ignore it.
 """
 
 from balancer.cluster.engine.log_entry import Entry, Slot, SnapshotMark
@@ -10,6 +14,7 @@ from balancer.cluster.engine.ready import Envelope
 
 class _Base(Envelope, frozen=True, kw_only=True):
     chosen: int
+    known_term: int = 0
 
 
 class Canvass(_Base, frozen=True, tag="canvass"):

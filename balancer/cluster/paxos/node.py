@@ -107,6 +107,8 @@ class Node:
         state = self._state
         if received.to != state.id or received.sender == state.id or received.sender <= 0:
             return
+        if learner.is_foreign(state, received):
+            return
         if received.term > state.promised:
             acceptor.raise_ballot(state, received.term)
         if received.chosen > state.chosen:

@@ -4,7 +4,7 @@ Invariant: the commit index never decreases and never exceeds the end of the log
 """
 
 from balancer.cluster.engine.quorum import agreed
-from balancer.cluster.engine.refusals import SafetyBrokenError
+from balancer.cluster.engine.refusals import DivergedError, SafetyBrokenError
 from balancer.cluster.raft.core import Core
 
 
@@ -35,6 +35,12 @@ def may_commit(core: Core, index: int) -> bool:
 def in_own_term(core: Core) -> bool:
     """Whether this leader has committed an entry of its own term. Before that, it may not know all earlier commits."""
     return core.log.term_at(core.commit) == core.term
+
+
+def check_leader_has(core: Core, index: int, term: int) -> None:
+    """The leader has an entry of `term` at `index`. It must agree with all that is committed here (section 5.4.3)."""
+    if core.log.contradicts(core.commit, index, term):
+        raise DivergedError(index, core.commit)
 
 
 def raise_to(core: Core, index: int) -> None:

@@ -2,7 +2,7 @@
 
 from balancer.cluster.engine.log import UNKNOWN
 from balancer.cluster.engine.log_entry import Entry, EntryKind, NodeId
-from balancer.cluster.engine.refusals import SafetyBrokenError
+from balancer.cluster.engine.refusals import DivergedError
 from balancer.cluster.raft import commit, snapshots
 from balancer.cluster.raft.core import Core
 from balancer.cluster.raft.message import Append, AppendReply
@@ -133,10 +133,12 @@ def _on_rejected(core: Core, progress: Progress, message: AppendReply) -> None:
 
 def on_append(core: Core, message: Append) -> None:
     """Handle an AppendEntries (extended Raft figure 2, receiver implementation, steps 2 to 5)."""
+    if not well_formed(message):
+        return
+    if message.previous_index <= core.commit:
+        _check_committed(core, message)
     if message.previous_index < core.commit:
         _accept(core, message.sender, core.commit)  # every leader's log has the entries that are committed here
-        return
-    if not well_formed(message):
         return
     log = core.log
     if log.term_at(message.previous_index) != message.previous_term:
@@ -151,6 +153,13 @@ def on_append(core: Core, message: Append) -> None:
     is_notice = not message.entries and core.commit > known_commit
     if not is_notice:
         _accept(core, message.sender, last_new)
+
+
+def _check_committed(core: Core, message: Append) -> None:
+    """If two logs agree in one entry, they agree in all earlier ones. So the last committed entry is enough."""
+    covered = min(len(message.entries), core.commit - message.previous_index)
+    term = message.entries[covered - 1].term if covered else message.previous_term
+    commit.check_leader_has(core, message.previous_index + covered, term)
 
 
 def well_formed(message: Append) -> bool:
@@ -186,7 +195,7 @@ def take(core: Core, entries: tuple[Entry, ...]) -> None:
 def truncate_from(core: Core, index: int) -> None:
     """Drop the entries from `index` on. Committed entries are never replaced (Leader Completeness)."""
     if index <= core.commit:
-        raise SafetyBrokenError(f"the leader's log differs at {index}, but entries up to {core.commit} are committed")
+        raise DivergedError(index, core.commit)
     core.log.truncate_from(index)
     core.durable.forget_from(index)
 

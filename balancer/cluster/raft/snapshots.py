@@ -106,6 +106,7 @@ def on_chunk(core: Core, message: SnapshotChunk) -> None:
     mark = message.mark
     if not well_formed(message):
         return
+    commit.check_leader_has(core, mark.index, mark.term)
     if is_known(core, mark):
         commit.raise_to(core, mark.index)
         core.receiving = None

@@ -26,7 +26,7 @@ SIZE = ENTRY_OVERHEAD + len(value(1).data)
 def test_a_promise_reports_the_open_slots_with_their_ballots() -> None:
     slots = (*accepted(1, *values(1, 3)), Slot(2, value(5)))
     member = Alone(slots=slots, chosen=2)
-    assert member.gets(Prepare, 1, term=5) == [Promise(slots[2:], sender=1, to=2, term=5, chosen=2)]
+    assert member.gets(Prepare, 1, term=5) == [Promise(slots[2:], sender=1, to=2, term=5, chosen=2, known_term=1)]
 
 
 def test_a_promise_leaves_only_when_the_disk_has_it() -> None:

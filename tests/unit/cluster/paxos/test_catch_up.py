@@ -49,7 +49,9 @@ def source(**limits: int) -> Alone:
 
 def test_a_follower_answers_a_fetch_of_any_ballot_with_as_many_values_as_fit() -> None:
     member = source(append_bytes_max=2 * (ENTRY_OVERHEAD + len(value(1).data)))
-    assert member.gets(Fetch, sender=3, term=0, chosen=5) == [Fetched(values(6, 7), sender=1, to=3, term=2, chosen=8)]
+    assert member.gets(Fetch, sender=3, term=0, chosen=5) == [
+        Fetched(values(6, 7), sender=1, to=3, term=2, chosen=8, known_term=1)
+    ]
     assert member.gets(Fetch, sender=3, chosen=8) == []
 
 

@@ -106,7 +106,9 @@ def test_lost_proposals_are_sent_again_once_per_round_trip() -> None:
 def test_a_heartbeat_repeats_what_was_sent_and_what_was_confirmed() -> None:
     member = leader(heartbeat_ticks=2)
     propose(member, 2)
-    assert only(Heartbeat, member.ticks(2), to=2) == [Heartbeat(1, 3, 1, 1, sender=1, to=2, term=1, chosen=1)]
+    assert only(Heartbeat, member.ticks(2), to=2) == [
+        Heartbeat(1, 3, 1, 1, sender=1, to=2, term=1, chosen=1, known_term=1)
+    ]
 
 
 def test_a_leader_steps_down_without_answers_of_a_majority() -> None:

@@ -319,8 +319,8 @@ def test_writes_to_the_replaced_log_do_not_count_after_a_snapshot() -> None:
 
 
 def test_an_obsolete_snapshot_is_answered_with_the_commit_index() -> None:
-    member, sent = alone(terms=[1] * 9)
-    member.node.step(beat(1, commit=9))
+    member, sent = alone(terms=[1] * 5 + [2] * 4)
+    member.node.step(beat(2, commit=9))
     member.work()
     taken(sent)
     member.node.step(chunk(2, MARK, BYTES[:30], 0, len(BYTES)))
