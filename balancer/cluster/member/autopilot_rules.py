@@ -22,7 +22,7 @@ from typing import Literal, NamedTuple
 from balancer.cluster.engine.log_entry import Membership, NodeId
 from balancer.cluster.engine.quorum import VOTERS_MAX
 from balancer.cluster.member.bootstrap_rules import encode_members
-from balancer.cluster.member.member_addresses import Heir, decode_published, with_heirs
+from balancer.cluster.member.member_addresses import decode_published, with_heirs
 from balancer.cluster.peers.frames import Member
 
 MEMBERS_MAX = 64
@@ -40,7 +40,7 @@ class Step(NamedTuple):
 
 
 def heirs_of(membership: Membership) -> set[NodeId]:
-    named = {each.node_id for each in decode_published(membership.context) if isinstance(each, Heir)}
+    named = {each.node_id for each in decode_published(membership.context) if each.is_heir}
     return named.intersection(membership.learners)
 
 
@@ -51,7 +51,7 @@ def spares_of(membership: Membership, seeds: Collection[str]) -> dict[NodeId, st
     return {
         member.node_id: member.name
         for member in decode_published(membership.context)
-        if member.node_id in membership.learners and not isinstance(member, Heir) and member.address not in seeds
+        if member.node_id in membership.learners and not member.is_heir and member.address not in seeds
     }
 
 

@@ -97,6 +97,7 @@ class Origin(msgspec.Struct, frozen=True):
     - `engine` is the consensus engine that wrote the log. This field is saved with `begun`, and has no meaning before.
     - `distrusted` is the proof that this data has lost entries or votes, or "". This is permanent.
     - `automatic` means that the founders have listed only addresses (auto_bootstrap_rules.py).
+    - `moves` counts the confirmed moves to another address (move_rules.py). `members` has the newest address.
     """
 
     name: str
@@ -113,6 +114,7 @@ class Origin(msgspec.Struct, frozen=True):
     distrusted: str = ""
     joined_at: int = 0
     automatic: bool = False
+    moves: int = 0
 
 
 @dataclass(frozen=True, slots=True)

@@ -21,33 +21,33 @@ URL_MAX = 300
 
 
 class PublishedMember(Member, frozen=True, array_like=True):
-    """A member with the URL for its clients. The URL is "" if it is unknown, or if other machines cannot use it."""
+    """A member with the URL for its clients, and the marks of an automatic membership (autopilot_rules.py).
+
+    `client` is "" if the URL is unknown, or if other machines cannot use it. The previous release ignores the fields
+    after `is_heir`, and drops them when it changes the membership.
+    """
 
     client: str = ""
+    is_heir: bool = False  # a learner that gets a vote when it has caught up
+    shares_seat: bool = False  # one of two voters, of which only one remains
+    moves: int = 0  # how often an operator has confirmed a new address for it
+    former: bytes = b""  # the uuid of the member whose place it has taken with that member's disk
 
 
-class Heir(PublishedMember, frozen=True, array_like=True):
-    """A learner that gets a vote when it has caught up (autopilot_rules.py). Only heirs store the further field."""
-
-    is_heir: bool = False
-
-
-_decode = msgspec.msgpack.Decoder(tuple[Heir, ...]).decode
+_decode = msgspec.msgpack.Decoder(tuple[PublishedMember, ...]).decode
 
 
 def decode_published(context: bytes) -> tuple[PublishedMember, ...]:
-    """Decode the result of `bootstrap_rules.encode_members`, with or without URLs."""
-    members = _decode(context) if context else ()
-    return with_heirs(members, {member.node_id for member in members if member.is_heir})
+    """Decode the result of `bootstrap_rules.encode_members`, with or without the further fields."""
+    return _decode(context) if context else ()
+
+
+def published(member: Member) -> PublishedMember:
+    return member if isinstance(member, PublishedMember) else PublishedMember(*msgspec.structs.astuple(member))
 
 
 def with_heirs(members: Sequence[Member], heirs: Collection[int]) -> tuple[PublishedMember, ...]:
-    def marked(member: Member) -> PublishedMember:
-        client = member.client if isinstance(member, PublishedMember) else ""
-        fields = member.node_id, member.name, member.address, member.uuid, client
-        return Heir(*fields, is_heir=True) if member.node_id in heirs else PublishedMember(*fields)
-
-    return tuple(map(marked, members))
+    return tuple(msgspec.structs.replace(published(member), is_heir=member.node_id in heirs) for member in members)
 
 
 def with_client(members: Sequence[PublishedMember], node_id: int, url: str) -> list[PublishedMember]:
