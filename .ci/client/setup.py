@@ -30,6 +30,7 @@ SHARED = {
     "balancer.cluster.store.responses": "responses",
     "balancer.disk.text_encoding": "text_encoding",
     "balancer.credentials.token_prefix": "token_prefix",
+    "balancer.transport.api.first_connection": "first_connection",
     "balancer.transport.api.http_client": "http_client",
     "balancer.transport.tls.key_pairs": "key_pairs",
     "balancer.transport.tls.system_cas": "system_cas",

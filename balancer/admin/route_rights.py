@@ -34,6 +34,7 @@ _TO_CHANGE: Final = {
     f"{_API}explain": Right.PUSH,
     f"{_API}secrets": Right.PUSH,
     f"{_API}shared-config/push": Right.PUSH,
+    f"{_API}cluster/moves": Right.ADMIN,
     f"{_API}cluster/revocations": Right.ADMIN,
     f"{_API}floating-address/move": Right.ADMIN,
     f"{_API}notify/test": Right.ADMIN,

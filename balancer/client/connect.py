@@ -1,14 +1,12 @@
 """Connections to one server, whose name may have several addresses.
 
-If an address fails, the client tries the next one. If an address does not answer within STAGGER, the client tries the
-next one at the same time, and uses the first connection that succeeds (RFC 8305). An address that has failed moves to
-the end of the list. So a machine that is switched off delays only one connection.
+The client uses the address that connects first. An address that has failed moves to the end of the list. So a machine
+that is switched off delays only one connection.
 """
 
 import asyncio
 import socket
 import ssl
-from collections import deque
 from collections.abc import Awaitable, Callable, Mapping
 from functools import cache
 from ipaddress import ip_address
@@ -16,7 +14,8 @@ from typing import Any, Final
 
 from balancer.client.resolver import Address, resolve
 from balancer.client.tls import Tls
-from balancer.transport.api.http_client import STAGGER, address_of, reason_of
+from balancer.transport.api.first_connection import connected_socket, first_connection
+from balancer.transport.api.http_client import address_of, reason_of
 
 _AVOIDED_MAX = 16  # at most this many failed addresses are remembered
 
@@ -93,32 +92,8 @@ class Connector:
     async def _first(self, places: Mapping[Address, int]) -> tuple[Address, socket.socket]:
         """Return the first socket that connects, and its address. Raises OSError if all attempts fail."""
         avoided = {address: number for number, address in enumerate(self._avoided)}
-        waiting = deque(sorted(places, key=lambda address: avoided.get(address, -1)))
-        attempts: dict[asyncio.Task[socket.socket], Address] = {}
-        error = OSError("the name has no address")
-        try:
-            while waiting or attempts:
-                if waiting:
-                    address = waiting.popleft()
-                    attempts[asyncio.create_task(connected_socket(places[address], address))] = address
-                done, _ = await asyncio.wait(
-                    attempts, timeout=STAGGER if waiting else None, return_when=asyncio.FIRST_COMPLETED
-                )
-                for task in done:
-                    address = attempts.pop(task)
-                    try:
-                        return address, task.result()
-                    except OSError as failure:
-                        error = failure
-                        self.avoid(address)
-            raise error
-        finally:
-            for task, address in attempts.items():
-                task.cancel()
-                self.avoid(address)
-            for late in await asyncio.gather(*attempts, return_exceptions=True):
-                if isinstance(late, socket.socket):
-                    late.close()
+        ordered = sorted(places, key=lambda address: avoided.get(address, -1))
+        return await first_connection(ordered, lambda address: connected_socket(places[address], address), self.avoid)
 
 
 def reason(error: OSError) -> str:
@@ -143,19 +118,6 @@ async def _over[P: asyncio.Protocol](sock: socket.socket, protocol: Callable[[],
     except BaseException:
         sock.close()
         raise
-
-
-async def connected_socket(family: int, address: Address | str) -> socket.socket:
-    made = socket.socket(family, socket.SOCK_STREAM)
-    try:
-        made.setblocking(False)
-        if family in (socket.AF_INET, socket.AF_INET6):
-            made.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        await asyncio.get_running_loop().sock_connect(made, address)
-    except BaseException:
-        made.close()
-        raise
-    return made
 
 
 def _is_ip(host: str) -> bool:

@@ -1,6 +1,7 @@
 """The procedures that messages give to operators. Each exists once, so that no message leaves out a step."""
 
 import shlex
+from collections.abc import Iterable
 
 REFOUND = (
     "stop all members with `balancer stop --member`, and run `balancer cluster snapshot save FILE --data-dir DIR` at "
@@ -10,6 +11,9 @@ REFOUND = (
     "`balancer upgrade`"
 )
 """For a cluster without a majority, which cannot change its members."""
+
+PASS_WITHIN = 8.0
+"""A member delays its stop for at most this many seconds, so that a successor gets its vote."""
 
 START_EMPTY = "stop the balancer, move its data directory away, and start it again: it joins as a new member"
 """With an automatic membership, this takes the place of `rejoin_steps`."""
@@ -31,9 +35,16 @@ def rejoin_steps(name: str, address: str) -> str:
     )
 
 
-def move_steps(name: str) -> str:
-    """For a member of an automatic membership that gets another address."""
-    return f"run `balancer cluster members remove {shlex.quote(name)}`, {START_EMPTY}"
+MOVE = "stop the balancer, and start it at the new address with its data directory: it takes its old place"
+"""For a member of an automatic membership."""
+
+CONFIRM_PATH = "/api/v1/cluster/moves"
+CONFIRMED_WITHIN = 20.0
+"""Seconds after the confirmation of a move within which the cluster should write again."""
+
+
+def confirm_command(addresses: Iterable[str]) -> str:
+    return f"`balancer cluster confirm-move {shlex.join(addresses)}`"
 
 
 def replace_steps(name: str, address: str) -> str:

@@ -11,6 +11,7 @@ from balancer.admin.api import json_response, reading
 from balancer.admin.changes import RefusedChangeError
 from balancer.admin.member_credential import MemberCredential
 from balancer.admin.tokens import TokenSource
+from balancer.cluster.procedures import CONFIRM_PATH
 from balancer.config.model import Config
 from balancer.daemon.handover import successor_member
 from balancer.daemon.member_process import early_member, own_address
@@ -65,6 +66,7 @@ class OwnMember(Part):
         self._orders = self.process.orders
         self._upgrade = MemberUpgrade(self.process)
         self.paths[member_credential.PATH] = reading(self._credential)
+        self.paths[CONFIRM_PATH] = {"POST": self.process.confirmations.handle}
 
     def start(self) -> None:
         """Call this when the member of no other daemon runs."""
@@ -73,9 +75,9 @@ class OwnMember(Part):
         else:
             self._opened.state.member_data_dir.save(None)
 
-    async def end(self) -> None:
+    async def end(self, *, passes_vote: bool = False) -> None:
         if self.process is not None:
-            await self.process.stop()
+            await self.process.stop(passes_vote=passes_vote)
             self.process.close()
         if self._running is not None:
             self._running.cancel()

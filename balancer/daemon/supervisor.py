@@ -162,7 +162,7 @@ class Supervisor:
             self._workers.kill()
             await self._workers.end(_KILLED_WITHIN)
             await self._components.parts.close()
-            await self._end_member()
+            await self._end_member(passes_vote=True)  # after an upgrade, it has ended already
             await self._admin.close()
             await self._stop.unless_at_once(self._components.plane.traces.finish())
             log.info(events.DAEMON_STOPPED, duration_ms=round((monotonic() - began) * 1000))
@@ -241,11 +241,11 @@ class Supervisor:
             await self._take_sole_resources()
             self._member.start()
 
-    async def _end_member(self) -> None:
+    async def _end_member(self, *, passes_vote: bool = False) -> None:
         """End the cluster member. In an ordinary stop, the member works until all workers have ended."""
         if self._components.coordination is not None:
             await self._components.coordination.close()
-        await self._member.end()
+        await self._member.end(passes_vote=passes_vote)
 
     # ---- handover between two supervisors
 

@@ -683,7 +683,8 @@ MEMBER_BEGAN = _event("member.began", "The member belongs to a cluster and may v
 MEMBERS_CHANGED = _event(
     "cluster.members_changed",
     "The leader has changed an automatic membership. The member `name` was `added`, `replaced`, `chosen` for a vote, "
-    "`promoted`, `demoted` because it was dead or behind for ten minutes, or `evicted` as a dead, unlisted learner.",
+    "`promoted`, `demoted` because it stops or was behind for 20 s, `moved` to another address, or `evicted` as a "
+    "dead, unlisted learner.",
     "action",
     "name",
     "voters",

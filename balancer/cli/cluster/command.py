@@ -16,6 +16,7 @@ _COMMANDS: Final = {
     "members": "balancer.cli.cluster.members",
     "locks": "balancer.cli.cluster.locks",
     "sessions": "balancer.cli.cluster.sessions",
+    "confirm-move": "balancer.cli.cluster.confirm_move",
     "lock": "balancer.cli.cluster.lock",
     "elect": "balancer.cli.cluster.lock",
     "register": "balancer.cli.cluster.register",
@@ -52,7 +53,7 @@ class _Commands(HintingGroup):
         module = _COMMANDS.get(cmd_name)
         if module is None:
             return None
-        command: click.Command = getattr(import_module(module), cmd_name)
+        command: click.Command = getattr(import_module(module), cmd_name.replace("-", "_"))
         return command
 
 

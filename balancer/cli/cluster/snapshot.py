@@ -54,7 +54,7 @@ _CLOCK_SKEW = 60.0  # seconds by which the clocks of two machines may differ wit
 def snapshot() -> None:
     """Save all keys, nodes, leases and users of the cluster in a file, and found a new cluster from such a file.
 
-    If a majority of the members is lost for ever or has new addresses, run `balancer stop --member` everywhere. Take
+    If a majority of the members is lost for ever, run `balancer stop --member` everywhere. Take
     the last backup, or run `save FILE --data-dir DIR` at the member with the newest data. Then, on each machine, move
     the data directory away, list only the machines that exist now in `members`, remove `join: true`, and run
     `restore FILE CONFIG` and `balancer upgrade`.

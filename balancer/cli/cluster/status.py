@@ -46,7 +46,7 @@ _NOT_BEGUN = (
 )
 _NO_MAJORITY = (
     "No majority of the voters answers here. Start the missing ones, or repair the network to them. If they are lost "
-    f"for ever or have new addresses, {REFOUND}."
+    f"for ever, {REFOUND}."
 )
 
 
@@ -73,7 +73,7 @@ class Findings(NamedTuple):
     type=click.IntRange(0, 86_400),
     default=0,
     metavar="SECONDS",
-    help="Ask again for this long, until the exit status would be 0. Learners need only have caught up.",
+    help="Ask again for this long, until the exit status would be 0.",
 )
 @with_client
 async def status(client: Coordination, as_json: bool, wait: int) -> int:
@@ -85,7 +85,8 @@ async def status(client: Coordination, as_json: bool, wait: int) -> int:
     The command asks the endpoints, and the other members at their client addresses. The last line reports whether the
     cluster can write, because the answer of a single member does not show this. Exit status: 0 the cluster can write,
     all members take part, and as many machines may fail as their number suggests; 1 one of these is not true;
-    2 no endpoint answered. With --wait, only the voters count for that number, so that `members promote` can follow.
+    2 no endpoint answered. With --wait and a manual membership, only the voters count for that number, so that
+    `members promote` can follow.
     """
     if wait:
         lazy_imports.finish()
@@ -154,7 +155,7 @@ def _verdict(trouble: str) -> str:
 async def examine(client: Coordination, *, accepts_learners: bool = False) -> Findings:
     """Try a read and a write, and ask each member for its state.
 
-    With `accepts_learners`, a learner that takes part is no failure, although it lacks its vote.
+    With `accepts_learners`, a learner that takes part is no failure, if only an operator can give it its vote.
     """
     found = await client.status()
     silent = [one for one in found if one.status is None]
@@ -187,7 +188,9 @@ async def examine(client: Coordination, *, accepts_learners: bool = False) -> Fi
     notes += [f"the unlisted learner {each.name} is away: {away[each.ID]}" for each in members if each.ID in away]
     if not members:
         notes += without_majority(known, peers)
-        if any(peer.problem for peer in survey.peers):
+        if survey.moved:
+            notes.append(f"An address has changed: {printable(survey.moved)}.")
+        elif any(peer.problem for peer in survey.peers):
             notes.append(_NO_MAJORITY)
     tolerance = None
     if members and not skipped:
@@ -196,7 +199,7 @@ async def examine(client: Coordination, *, accepts_learners: bool = False) -> Fi
         tolerance = None  # a cluster that cannot write now promises nothing
     is_fragile = False
     if tolerance is not None:
-        is_fragile = tolerance.is_low_among_voters if accepts_learners else tolerance.is_low
+        is_fragile = tolerance.is_low_among_voters if accepts_learners and not survey.automatic else tolerance.is_low
     has_failed = trouble or missing or silent or is_fragile
     return Findings(found, known, trouble, missing, skipped, REFUSED if has_failed else 0, notes, tolerance)
 

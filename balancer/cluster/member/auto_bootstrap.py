@@ -5,6 +5,7 @@ its own, so a dead machine delays nothing.
 """
 
 import asyncio
+import dataclasses
 from collections.abc import Sequence
 
 import msgspec
@@ -14,11 +15,11 @@ from balancer.clock import monotonic
 from balancer.cluster.member.auto_bootstrap_rules import Newcomer, Renew, cluster_to_join, decide_automatically
 from balancer.cluster.member.autopilot_rules import MEMBERS_MAX
 from balancer.cluster.member.bootstrap import Bootstrap, new_origin
-from balancer.cluster.member.bootstrap_rules import Begin, Decision, Origin, Own, answer_of
+from balancer.cluster.member.bootstrap_rules import Begin, Decision, Origin, Own, answer_of, in_words
+from balancer.cluster.member.move_rules import advice, confirmed, needs_confirmation, own_entry
 from balancer.cluster.peers.connection import End, Ending, PeerError
-from balancer.cluster.peers.frames import Answer, Ask
+from balancer.cluster.peers.frames import Answer, Ask, Member, Move
 from balancer.cluster.peers.peers import Peers
-from balancer.cluster.procedures import REFOUND
 from balancer.cluster.storage.disk import Disk
 
 LISTEN_FOR = 3.0
@@ -50,6 +51,17 @@ class AutoBootstrap(Bootstrap):
         joins = bool(cluster_to_join(own, self._answers))
         return msgspec.structs.replace(answer_of(self.own), join=joins, seeds=self._seeds, founds=founds)
 
+    @property
+    def moves(self) -> tuple[Move, ...]:
+        """The moves that wait for a confirmation."""
+        answers = self._present().values()
+        if any(answer.leader for answer in answers):
+            return ()
+        return tuple({move.address: move for answer in answers for move in answer.moves}.values())
+
+    def _present(self) -> dict[str, Answer]:
+        return {address: answer for address, answer in self._answers.items() if address not in self._unreached}
+
     async def run(self) -> Begin:
         try:
             return await super().run()
@@ -64,10 +76,14 @@ class AutoBootstrap(Bootstrap):
 
     async def _ask_again(self, words: str) -> None:
         if monotonic() >= self._started + _QUIET_FOR:
-            self._log_wait(words)
+            self._log_wait(self._explained(words))
         self._ask_each()
         self._listened += await self._pause()  # not by the clock, because a paused process hears nothing
         self._news.clear()
+
+    def _explained(self, words: str) -> str:
+        moved = advice(self.moves)
+        return f"the cluster has no majority at its old addresses: {moved}" if moved else words
 
     def _newcomer(self) -> Newcomer:
         hesitation = self._no_founding
@@ -88,14 +104,20 @@ class AutoBootstrap(Bootstrap):
 
     def _ask_each(self) -> None:
         own = self._newcomer()
-        origin = own.origin
-        question = Ask(origin.name, origin.uuid, address=own.address, cluster_id=cluster_to_join(own, self._answers))
+        question = self._question(own)
         running = {address for address, answer in self._answers.items() if answer.begun}
         leaders = {answer.leader for answer in self._answers.values() if answer.leader}
-        founders = {member.address for member in origin.members}
-        for address in sorted({*self._seeds, *self._callers, *running, *leaders, *founders} - {own.address}):
+        known = {member.address for member in self._known_members()}
+        for address in sorted({*self._seeds, *self._callers, *running, *leaders, *known} - {own.address}):
             if address not in self._asking or self._asking[address].done():
                 self._asking[address] = asyncio.ensure_future(self._ask_at(address, question))
+
+    def _question(self, own: Newcomer) -> Ask:
+        origin = own.origin
+        return Ask(origin.name, origin.uuid, address=own.address, cluster_id=cluster_to_join(own, self._answers))
+
+    def _known_members(self) -> Sequence[Member]:
+        return self.own.origin.members
 
     async def _ask_at(self, address: str, question: Ask) -> None:
         before = self._answers.get(address)
@@ -119,13 +141,60 @@ def _state_of(answer: Answer) -> tuple[object, ...]:
 
 
 class MovedBootstrap(AutoBootstrap):
-    """For a machine whose data directory still has the origin `former`. Nothing is saved before `begin`."""
+    """For a machine whose data directory still has the origin `former`. Nothing is saved before `begin`.
 
-    def __init__(self, disk: Disk, own: Own, peers: Peers, seeds: Sequence[str], former: Origin) -> None:
+    `members` are those in its log. Without them, the log is not fit to vote, so no operator can confirm the move.
+    After a confirmation, `run` returns the former identity at the new address.
+    """
+
+    def __init__(
+        self, disk: Disk, own: Own, peers: Peers, seeds: Sequence[str], former: Origin, *, members: Sequence[Member]
+    ) -> None:
         super().__init__(disk, own, peers, seeds, no_founding="waiting until a member of that cluster answers")
         self._former = former
+        self._members = members
         self._is_renewed = True  # this process has drawn the uuid in `own`
+        self._is_confirmed = former.name == own.origin.name and [each.uuid for each in members] == [former.uuid]
         self._ask = self._ask_own_cluster
+
+    def answer(self, question: Ask) -> Answer:
+        move = self._move()
+        if move is not None and question.confirms == move:
+            self._is_confirmed = True
+            self._news.set()
+        moves = () if move is None else (move,)
+        return msgspec.structs.replace(super().answer(question), former=self._former.uuid, moves=moves)
+
+    @property
+    def moves(self) -> tuple[Move, ...]:
+        move = self._move()
+        others = tuple(each for each in super().moves if each.address != self.own.address)
+        return others if move is None else (move, *others)
+
+    def _move(self) -> Move | None:
+        """Return this machine's move, if an operator may confirm it now."""
+        entry = own_entry(self._former)
+        if entry is None or not self._members or self._listened < LISTEN_FOR or self._outdated():
+            return None
+        return Move(entry, self.own.address) if needs_confirmation(entry, self._present().values()) else None
+
+    def _outdated(self) -> list[str]:
+        """Return the running members that would neither find this member here, nor bar its old address."""
+        return sorted(address for address, each in self._present().items() if each.begun and not each.follows_moves)
+
+    async def _decide(self) -> Decision:
+        if self._is_confirmed:
+            return Begin(confirmed(self._former, self.own.origin.name, self.own.address))
+        return await super()._decide()
+
+    def _newcomer(self) -> Newcomer:
+        return dataclasses.replace(super()._newcomer(), former=self._former.node_id)
+
+    def _question(self, own: Newcomer) -> Ask:
+        return msgspec.structs.replace(super()._question(own), move=self._move())
+
+    def _known_members(self) -> Sequence[Member]:
+        return self._members or self._former.members
 
     async def _ask_own_cluster(self, address: str, question: Ask) -> Answer:
         answer = await self._peers.ask(address, question)
@@ -133,10 +202,13 @@ class MovedBootstrap(AutoBootstrap):
             raise PeerError(Ending(End.REFUSED, f"it belongs to cluster {answer.cluster_id:x}"))
         return answer
 
-    def _log_wait(self, words: str) -> None:
-        name, cluster_id = self._former.name, self._former.cluster_id
-        advice = "" if REFOUND in words else f". If half of the voters or more have moved, {REFOUND}"
-        super()._log_wait(
-            f"the data directory belongs to member {name} at another address, and is kept until cluster {cluster_id:x} "
-            f"has added this machine as a new member; {words}{advice}"
+    def _explained(self, words: str) -> str:
+        if self.moves:
+            return super()._explained(words)
+        if outdated := self._outdated():
+            words = f"to confirm a move without a majority, first upgrade {in_words(outdated)}; {words}"
+        return (
+            f"the data directory belongs to member {self._former.name} at another address, and is kept until cluster "
+            f"{self._former.cluster_id:x} has added this machine. It takes that member's place if that one stays "
+            f"silent; {words}"
         )

@@ -4,9 +4,9 @@ A member that hears of a running cluster applies to it. Otherwise, it founds one
 together with ALL listed members. Each of them first listens for a while, because a balancer that is not listed may
 still have the cluster's data.
 
-A data directory that turns up under another name and address is a copy, or its machine has *moved*. Its member applies
-like an empty one, but only to the cluster of that data, and keeps the data until a majority has admitted it. That
-majority then has every confirmed write.
+A data directory that turns up at another address is a copy, or its machine has *moved* (move_rules.py). Its member
+applies like an empty one, but only to the cluster of that data, and keeps the data until a majority has admitted it.
+That majority then has every confirmed write.
 
 Invariant: a member joins only with a uuid that this process has drawn. So not even a disk image from before the first
 start can return under an identity that has voted.
@@ -17,7 +17,8 @@ from dataclasses import dataclass
 
 import msgspec
 
-from balancer.cluster.member.autopilot_rules import obstacle
+from balancer.cluster.engine.log_entry import NodeId
+from balancer.cluster.member.autopilot_rules import obstacle, occupant
 from balancer.cluster.member.bootstrap_rules import (
     Agree,
     Begin,
@@ -46,16 +47,12 @@ class Newcomer:
     seeds: tuple[str, ...]
     hesitation: str = ""
     is_renewed: bool = False
+    former: NodeId = 0  # the member whose data directory it has
 
 
 @dataclass(frozen=True, slots=True)
 class Renew:
     """Save an empty origin with a new uuid. The old uuid has never voted from this directory."""
-
-
-def has_moved(origin: Origin, name: str, address: str) -> bool:
-    former_addresses = [member.address for member in origin.members if member.uuid == origin.uuid]
-    return origin.begun and origin.name != name and address not in former_addresses
 
 
 def is_blank_copy(origin: Origin, name: str) -> bool:
@@ -116,7 +113,7 @@ def _decide_joining(own: Newcomer, running: Mapping[str, Answer]) -> Decision:
     cluster = f"cluster {newest.cluster_id:x}"
     if not any(answer.seeds for answer in running.values()):
         return Wait(f"{cluster} has a manual membership: write `members` as a list on all its members")
-    if problem := obstacle(newest.members, origin.name, own.address):
+    if problem := obstacle(newest.members, origin.name, occupant(newest.members, own.address) or own.former):
         return Wait(f"{origin.name} cannot join {cluster}: {problem}")
     if any(answer.leader for answer in running.values()):
         return Wait(f"waiting for the leader of {cluster}, which must reach this member at {own.address} to add it")
@@ -129,7 +126,10 @@ def _decide_joining(own: Newcomer, running: Mapping[str, Answer]) -> Decision:
 def _decide_founding(own: Newcomer, answers: Mapping[str, Answer]) -> Decision:
     origin = own.origin
     if own.address not in own.seeds:
-        return Wait("waiting until a member of the existing cluster answers")
+        return Wait(
+            f"waiting until a member of the existing cluster answers, because `members` does not list {own.address}. "
+            "If it lists this machine by an address behind NAT, write that one in `address`"
+        )
     others = {address: answers[address] for address in own.seeds if address != own.address and address in answers}
     for address, answer in others.items():
         if set(answer.seeds) != set(own.seeds):

@@ -4,6 +4,9 @@ A *seat* is a vote, or the claim to one. A learner with such a claim is an *heir
 time, so a vote moves in two steps: the old voter loses it and names the heir, and then the heir is promoted. The other
 order would raise the majority while a voter is dead. The claim is in the log, so a new leader finishes the move.
 
+The only voter cannot lose its vote first. When it stops, its successor is promoted and *shares* the seat. The one of
+the two that leads afterwards keeps it.
+
 A *spare* is a learner without a seat whose address is not listed. Spares come and go as a fleet scales, so a dead one
 is no problem, and is evicted. If it returns, it joins again as a new member (removal.py).
 
@@ -11,7 +14,8 @@ Invariants:
 
 - No step lowers the number of seats, or raises it to an even number or above VOTERS_MAX.
 - A step changes at most one voter, and only a learner that has caught up gets a vote.
-- A member leaves only when an empty member has answered at its address, or when it is a spare that is dead.
+- A member leaves only when an empty member has answered at its address, when it is silent and its disk has answered
+  at another address (move_rules.py), or when it is a spare that is dead.
 
 Each step is an ordinary entry of the log. So it needs a majority, and cannot lose a confirmed write.
 """
@@ -19,29 +23,43 @@ Each step is an ordinary entry of the log. So it needs a majority, and cannot lo
 from collections.abc import Collection, Mapping, Sequence
 from typing import Literal, NamedTuple
 
+from msgspec.structs import replace
+
 from balancer.cluster.engine.log_entry import Membership, NodeId
 from balancer.cluster.engine.quorum import VOTERS_MAX
 from balancer.cluster.member.bootstrap_rules import encode_members
-from balancer.cluster.member.member_addresses import decode_published, with_heirs
-from balancer.cluster.peers.frames import Member
+from balancer.cluster.member.member_addresses import decode_published, published, with_heirs
+from balancer.cluster.peers.frames import Member, Place
 
 MEMBERS_MAX = 64
 """All members connect to each other, and a member accepts this many links."""
 DEAD_AFTER = 600.0
-"""A member that has not caught up for this many seconds yields its seat, or its place. A reboot is shorter."""
+"""A spare that is silent for this many seconds is evicted. A reboot is shorter."""
+YIELD_AFTER = 20.0
+"""A member that has not caught up for this many seconds yields its seat to a successor. An upgrade is shorter."""
+HURRIED_AFTER = 2.0
+"""This takes the place of YIELD_AFTER while a voter stops, because the others may then be no majority."""
+MOVED_AFTER = 10.0
+"""A member that is silent for this many seconds loses its place to its own disk at another address."""
 
 
 class Step(NamedTuple):
     """`name` is the member to which `action` happens."""
 
     membership: Membership
-    action: Literal["added", "replaced", "evicted", "chosen", "promoted", "demoted"]
+    action: Literal["added", "replaced", "moved", "evicted", "chosen", "promoted", "demoted"]
     name: str
 
 
 def heirs_of(membership: Membership) -> set[NodeId]:
     named = {each.node_id for each in decode_published(membership.context) if each.is_heir}
     return named.intersection(membership.learners)
+
+
+def shares_seat(membership: Membership) -> set[NodeId]:
+    """Return the two voters that share one seat, if there are such."""
+    is_shared = any(each.shares_seat for each in decode_published(membership.context))
+    return set(membership.voters) if is_shared and len(membership.voters) == 2 else set()
 
 
 def spares_of(membership: Membership, seeds: Collection[str]) -> dict[NodeId, str]:
@@ -60,9 +78,9 @@ def occupant(members: Sequence[Member], address: str) -> NodeId:
     return next((member.node_id for member in members if member.address == address), 0)
 
 
-def obstacle(members: Sequence[Member], name: str, address: str) -> str:
+def obstacle(members: Sequence[Member], name: str, replaces: NodeId) -> str:
     """Return why a new member cannot join `members`, or ""."""
-    staying = [member for member in members if member.address != address]
+    staying = [member for member in members if member.node_id != replaces]
     for member in staying:
         if member.name == name:
             return (
@@ -77,24 +95,42 @@ def obstacle(members: Sequence[Member], name: str, address: str) -> str:
     return ""
 
 
-def admission(old: Membership, newcomer: Member, replaces: NodeId) -> Step | None:
-    """Add an empty member as a learner. It inherits the seat of the member that had its address.
+def admission(old: Membership, newcomer: Member, replaces: NodeId, silent_former: NodeId = 0) -> Step | None:
+    """Add an empty member as a learner. It inherits the seat of the member that had its address, or else its disk.
 
     `replaces` is the `occupant` of that address from before the newcomer answered there. If the occupant has changed
-    since then, the answer may be older than the occupant, and proves nothing about it.
+    since then, the answer may be older than the occupant, and proves nothing about it. `silent_former` is the member
+    whose disk the newcomer has, if that member has been silent for MOVED_AFTER.
     """
     members = decode_published(old.context)
     is_known = any(member.uuid == newcomer.uuid for member in members)
     if is_known or occupant(members, newcomer.address) != replaces:
         return None
-    if obstacle(members, newcomer.name, newcomer.address) or old.voters == (replaces,):
+    leaving = next((member for member in members if member.node_id == (replaces or silent_former)), None)
+    gone = 0 if leaving is None else leaving.node_id
+    if obstacle(members, newcomer.name, gone) or old.voters == (gone,):
         return None
     heirs = heirs_of(old)
-    if replaces in heirs or replaces in old.voters:
+    if gone in heirs or gone in old.voters:
         heirs.add(newcomer.node_id)
-    staying = [member for member in members if member.node_id != replaces]
-    new = _membership([*staying, newcomer], set(old.voters) - {replaces}, heirs)
-    return Step(new, "replaced" if replaces else "added", newcomer.name)
+    action: Literal["added", "replaced", "moved"] = "replaced" if replaces else "added"
+    if leaving is not None and not replaces:
+        action = "moved"
+        newcomer = replace(published(newcomer), former=leaving.uuid)
+    staying = [member for member in members if member.node_id != gone]
+    return Step(_membership([*staying, newcomer], set(old.voters) - {gone}, heirs), action, newcomer.name)
+
+
+def relocation(old: Membership, places: Mapping[NodeId, Place]) -> Step | None:
+    """Record the confirmed moves that the log lacks. They change no vote."""
+    members = list(decode_published(old.context))
+    names = []
+    for number, member in enumerate(members):
+        place = places.get(member.node_id)
+        if place is not None and place.moves > member.moves:
+            members[number] = replace(member, name=place.name, address=place.address, moves=place.moves)
+            names.append(place.name)
+    return Step(_membership(members, old.voters, heirs_of(old)), "moved", ", ".join(names)) if names else None
 
 
 def eviction(old: Membership, seeds: Collection[str], silent: Mapping[NodeId, float]) -> Step | None:
@@ -108,22 +144,40 @@ def eviction(old: Membership, seeds: Collection[str], silent: Mapping[NodeId, fl
     return None
 
 
-def next_step(old: Membership, behind: Mapping[NodeId, float], caught_up: Collection[NodeId]) -> Step | None:
-    """Return the next change of the votes. `behind` has the seconds since each member has last caught up."""
+def next_step(
+    old: Membership,
+    behind: Mapping[NodeId, float],
+    caught_up: Collection[NodeId],
+    stopping: Collection[NodeId] = (),
+    leader: NodeId = 0,
+) -> Step | None:
+    """Return the next change of the votes. It never takes the vote of the `leader`.
+
+    `behind` has the seconds since each member has last caught up. `caught_up` begins with the steadiest member.
+    """
     members = decode_published(old.context)
     names = {member.node_id: member.name for member in members}
     voters, heirs = set(old.voters), heirs_of(old)
-    ready = [learner for learner in old.learners if learner in caught_up]
-    for heir in ready:
+    for heir in caught_up:
         if heir in heirs:
             return Step(_membership(members, voters | {heir}, heirs - {heir}), "promoted", names[heir])
+    if leader in shares_seat(old):
+        if leader in stopping and not voters.issubset(stopping):
+            return None  # it transfers its leadership first
+        (other,) = voters - {leader}
+        return Step(_membership(members, {leader}, heirs), "demoted", names[other])
+    ready = [each for each in caught_up if each in old.learners and each not in stopping]
     if not ready:
         return None
     # One at a time: while a vote waits for an heir, no voter yields and the cluster does not grow.
-    for holder in sorted(heirs or voters):
-        if behind.get(holder, 0.0) >= DEAD_AFTER:
-            new = _membership(members, voters - {holder}, (heirs - {holder}) | {ready[0]})
-            return Step(new, "demoted", names[holder])
+    holders = sorted((heirs or voters) - {leader})
+    patience = YIELD_AFTER if voters.isdisjoint(stopping) else HURRIED_AFTER
+    failed = [each for each in holders if behind.get(each, 0.0) >= patience]
+    for holder in (*failed, *(each for each in holders if each in stopping)):
+        new = _membership(members, voters - {holder}, (heirs - {holder}) | {ready[0]})
+        return Step(new, "demoted", names[holder])
+    if voters == {leader} and leader in stopping and not heirs:
+        return Step(_membership(members, {leader, ready[0]}, (), is_shared=True), "promoted", names[ready[0]])
     missing = 2 if len(voters) % 2 else 1
     if heirs or len(voters) + missing > VOTERS_MAX or len(ready) < missing:
         return None
@@ -131,6 +185,21 @@ def next_step(old: Membership, behind: Mapping[NodeId, float], caught_up: Collec
     return Step(_membership(members, voters, chosen), "chosen", ", ".join(names[each] for each in chosen))
 
 
-def _membership(members: Sequence[Member], voters: Collection[NodeId], heirs: Collection[NodeId]) -> Membership:
+def should_wait(membership: Membership, member: NodeId, present: Collection[NodeId]) -> bool:
+    """Whether a vote can still move if `member` delays its stop. `present` are the members that run and do not stop."""
+    heirs = heirs_of(membership)
+    if member in shares_seat(membership) or not heirs.isdisjoint(present):
+        return True
+    return member in (*membership.voters, *heirs) and any(each in present for each in membership.learners)
+
+
+def _membership(
+    members: Sequence[Member], voters: Collection[NodeId], heirs: Collection[NodeId], *, is_shared: bool = False
+) -> Membership:
+    """A seat stays shared as long as there are two voters."""
+    marked = [
+        replace(each, shares_seat=(is_shared or each.shares_seat) and len(voters) == 2 and each.node_id in voters)
+        for each in with_heirs(members, heirs)
+    ]
     learners = sorted(member.node_id for member in members if member.node_id not in voters)
-    return Membership(tuple(sorted(voters)), tuple(learners), encode_members(with_heirs(members, heirs)))
+    return Membership(tuple(sorted(voters)), tuple(learners), encode_members(marked))

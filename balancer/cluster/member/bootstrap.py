@@ -28,7 +28,7 @@ from balancer.cluster.member.bootstrap_rules import Agree, Begin, Decision, Orig
 from balancer.cluster.peers.connection import PeerError
 from balancer.cluster.peers.frames import Answer, Ask, Listed, Member
 from balancer.cluster.peers.link import REASONS_KEPT
-from balancer.cluster.procedures import REFOUND, START_EMPTY
+from balancer.cluster.procedures import MOVE, START_EMPTY
 from balancer.cluster.storage.disk import Disk, OsDisk
 from balancer.cluster.storage.errors import EXIT_SUSPECT, REJOIN, IdentityError
 from balancer.errors import BalancerError
@@ -133,8 +133,8 @@ def check_settings(origin: Origin, name: str, engine: EngineName, *, automatic: 
     if origin.name != name and automatic:
         raise StartRefusedError(
             f"the data directory belongs to member {origin.name}, not to {name}. The data is unchanged. If only the "
-            f"name has changed, write `name: {shlex.quote(origin.name)}`. Otherwise, {START_EMPTY}. If half of the "
-            f"voters or more have new addresses, {REFOUND}"
+            f"name has changed, write `name: {shlex.quote(origin.name)}`. Otherwise, {START_EMPTY}. If the address "
+            f"changes too, {MOVE}"
         )
     if origin.name != name:
         raise StartRefusedError(

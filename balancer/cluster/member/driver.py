@@ -8,7 +8,7 @@ tick without one.
 """
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from contextlib import suppress
 from random import Random
 from typing import Protocol
@@ -204,10 +204,10 @@ class Driver(Outlet):
         self.replica.node.transfer_leadership(to)
         self.poke()
 
-    async def hand_over(self) -> None:
+    async def hand_over(self, stopping: Collection[NodeId] = ()) -> None:
         """Transfer the leadership to the voter with the longest log, so that no election timeout has to pass."""
         status = self.replica.node.status()
-        voters = [peer for peer in status.peers if peer.voter and peer.active and peer.id != status.id]
+        voters = [peer for peer in status.peers if peer.voter and peer.active and peer.id not in stopping]
         if not self.replica.leads or not voters:
             return
         with suppress(RefusedError, TimeoutError):

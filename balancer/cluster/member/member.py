@@ -8,8 +8,9 @@ first, so that the others need not wait for an election timeout. Running request
 import asyncio
 import contextlib
 import socket
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
+from math import inf
 from random import Random, SystemRandom
 from typing import Any
 
@@ -23,8 +24,9 @@ from balancer.cluster.engine.refusals import RestoreError, SafetyBrokenError
 from balancer.cluster.member import autopilot_rules
 from balancer.cluster.member.adaptive_tick import AdaptiveTick
 from balancer.cluster.member.auto_bootstrap import AutoBootstrap, MovedBootstrap
-from balancer.cluster.member.auto_bootstrap_rules import has_moved, is_blank_copy
+from balancer.cluster.member.auto_bootstrap_rules import is_blank_copy
 from balancer.cluster.member.autopilot import Autopilot
+from balancer.cluster.member.backups import read_survivor
 from balancer.cluster.member.bootstrap import (
     Bootstrap,
     StartRefusedError,
@@ -38,18 +40,20 @@ from balancer.cluster.member.client_api import ClientApi, OwnAccess
 from balancer.cluster.member.disk_watch import watch_disk
 from balancer.cluster.member.driver import Driver
 from balancer.cluster.member.engines import start_engine
-from balancer.cluster.member.member_addresses import moved
+from balancer.cluster.member.member_addresses import decode_published, moved, places_of
 from balancer.cluster.member.member_service import MemberService
 from balancer.cluster.member.membership_changes import MembershipChanges
+from balancer.cluster.member.move_confirmation import confirm
+from balancer.cluster.member.move_rules import advice, has_moved
 from balancer.cluster.member.peer_survey import PeerSurvey
 from balancer.cluster.member.release_gate import GuardedLog, ReleaseGate
 from balancer.cluster.member.removal import EvictedError, RemovedError, discard_removed, until_removed
 from balancer.cluster.member.replica import Replica
 from balancer.cluster.member.restored_start import discard_copy, make_log
-from balancer.cluster.peers.frames import Answer, Ask, Listed, Member
+from balancer.cluster.peers.frames import Answer, Ask, Listed, Member, Move
 from balancer.cluster.peers.hello import PeerIdentity
 from balancer.cluster.peers.peers import Peers, Security
-from balancer.cluster.procedures import START_EMPTY, replace_steps
+from balancer.cluster.procedures import CONFIRMED_WITHIN, START_EMPTY, replace_steps
 from balancer.cluster.storage.disk import Disk, OsDisk
 from balancer.cluster.storage.errors import EXIT_SUSPECT, EXIT_TRANSIENT, REJOIN, IdentityError, StorageError
 from balancer.cluster.storage.identity import discard_log, read_identity
@@ -148,6 +152,7 @@ class RunningMember:
         self._ca_keys: tuple[CaKey, ...] = ()
         self._preferred_token = ""
         self._has_keys = asyncio.Event()
+        self._superseded = asyncio.Event()
         self._former: Origin | None = None  # of the data directory, if this machine has moved
         self._no_founding = "`join: true` forbids a new cluster" if settings.join else settings.no_founding
         self._is_new = False  # whether this is its first start
@@ -155,7 +160,32 @@ class RunningMember:
         self.driver: Driver | None = None
         self.bootstrap: Bootstrap | None = None  # while the first start waits
         self.autopilot: Autopilot | None = None
-        self.moved = ""  # advice, if the cluster knows this member at another address
+        self.passes_vote = False  # whether a successor gets this member's vote when it stops
+        self._misplaced = ""  # advice, if a manual membership has another address for this member
+
+    @property
+    def moved(self) -> str:
+        """What has moved to another address and what an operator can do, or ""."""
+        return self._misplaced or advice(self._moves())
+
+    def _moves(self) -> tuple[Move, ...]:
+        if isinstance(self.bootstrap, AutoBootstrap):
+            return self.bootstrap.moves
+        return () if self.autopilot is None else self.autopilot.moves
+
+    async def confirm_moves(self, addresses: Collection[str]) -> str:
+        """Confirm the moves to these addresses, and wait until the cluster writes. Return what has failed, or ""."""
+        if self._peers is None:
+            return "the member of this balancer has not started yet"
+        if problem := await confirm(addresses, self._moves(), self._peers):
+            return problem
+        try:
+            async with asyncio.timeout(CONFIRMED_WITHIN):
+                while self.service is None or self.autopilot is None or await self.service.write_failure():
+                    await asyncio.sleep(0.1)
+        except TimeoutError:
+            return "the move is confirmed, but the cluster does not write yet; see `balancer status`"
+        return ""
 
     async def run(self, stop: asyncio.Event, ready: Callable[[], None] = lambda: None) -> int:
         """Run until `stop` is set or the member fails. Call `ready` once the API answers. Return the exit status.
@@ -242,10 +272,7 @@ class RunningMember:
                     return 0
                 origin, storage, recovered = begun
             else:
-                opened = Storage.open(self._disk)
-                if opened is None:
-                    raise IdentityError("this member has voted, but the log in its data directory is missing")
-                storage, recovered = opened
+                storage, recovered = self._open_log()
             discard_copy(self._disk)
             return await self._live(origin, storage, recovered, stop, ready)
         finally:
@@ -253,6 +280,21 @@ class RunningMember:
             self._client.close()
             if self._zookeeper is not None:
                 self._zookeeper.close()
+
+    def _open_log(self) -> tuple[Storage, Recovered]:
+        opened = Storage.open(self._disk)
+        if opened is None:
+            raise IdentityError("this member has voted, but the log in its data directory is missing")
+        return opened
+
+    def _members_in_log(self, former: Origin) -> tuple[Member, ...]:
+        """Return the members that a moved data directory knows, or none if it must not vote again. Blocks."""
+        if former.removed or former.distrusted or former.engine != self._settings.engine:
+            return ()
+        try:
+            return decode_members(read_survivor(self._disk).members.context) or former.members
+        except StorageError:  # an image of a running machine may be torn, and can still join as a new member
+            return ()
 
     def _removed(self) -> RemovedError:
         settings = self._settings
@@ -268,7 +310,16 @@ class RunningMember:
 
     def _identity(self, origin: Origin, cluster_id: int) -> PeerIdentity:
         address = self._settings.members.get(origin.name, "")
-        return PeerIdentity(cluster_id, origin.node_id, origin.uuid, origin.name, address, engine=self._settings.engine)
+        return PeerIdentity(
+            cluster_id,
+            origin.node_id,
+            origin.uuid,
+            origin.name,
+            address,
+            engine=self._settings.engine,
+            moves=origin.moves,
+            has_moved_data=self._former is not None and not cluster_id,
+        )
 
     def _listed(self) -> tuple[Listed, ...]:
         return tuple(sorted(Listed(name, address) for name, address in self._settings.members.items()))
@@ -279,7 +330,8 @@ class RunningMember:
         settings = self._settings
         own = Own(origin, self._listed(), settings.join)
         if self._former is not None:
-            first: Bootstrap = MovedBootstrap(self._disk, own, peers, settings.seeds, self._former)
+            members = await asyncio.to_thread(self._members_in_log, self._former)
+            first: Bootstrap = MovedBootstrap(self._disk, own, peers, settings.seeds, self._former, members=members)
         elif settings.seeds:
             first = AutoBootstrap(self._disk, own, peers, settings.seeds, self._no_founding)
         else:
@@ -291,6 +343,9 @@ class RunningMember:
         self.bootstrap = None
         if begin is None:
             return None
+        if self._former is not None and begin.origin.uuid == self._former.uuid:  # its move is confirmed
+            await first.begin(begin)
+            return begin.origin, *self._open_log()
         begin = Begin(msgspec.structs.replace(begin.origin, engine=self._settings.engine))
         if self._former is not None:
             # The former identity must be gone before an empty log exists, or it could vote with that log.
@@ -341,6 +396,7 @@ class RunningMember:
         service.users.revoked = self.revoked
         service.programs.everybody_registers = settings.insecure
         service.seeds = settings.seeds
+        service.moved = lambda: self.moved
         service.progress_interval = settings.progress_interval
         node = self._node(origin, storage, recovered)
         driver = self.driver = Driver(
@@ -354,7 +410,7 @@ class RunningMember:
         service.drive(driver)
         changes = self._connect(gate, replica, driver, service)
         watching = asyncio.ensure_future(watch_disk(driver, settings.name, service.write_failure))
-        removed = asyncio.ensure_future(until_removed(origin, node.status, peers.ask, is_new=self._is_new))
+        removed = asyncio.ensure_future(self._until_removed(origin, node, peers))
         try:
             self.own.begin(service)
             driver.start(replica)
@@ -362,21 +418,20 @@ class RunningMember:
             self._use(origin, node.status().membership)
             if settings.seeds:
                 self.autopilot = Autopilot(node, peers, changes, settings.seeds)
+                self.autopilot.on_superseded = self._superseded.set
             await api.start(service, self._hosts, settings.engine)
             if self._zookeeper is not None and settings.zookeeper is not None:
                 await api.start_zookeeper(service, self._zookeeper, settings.zookeeper)
             ready()
-            voters = node.status().membership.voters
-            self.moved = moved(
-                service.members(), origin.node_id, settings.members, voters, automatic=bool(settings.seeds)
-            )
-            if self.moved:
-                log.warning(events.MEMBER_MOVED, name=settings.name, reason=self.moved)
+            if not settings.seeds:
+                self._check_address(origin, node.status().membership)
             if await _unless(stop, asyncio.ensure_future(_first(driver.failed, removed))):
                 await asyncio.to_thread(gate.save, removed=True)
                 if settings.seeds and removed.result() >= autopilot_rules.DEAD_AFTER / 2:
                     raise EvictedError(settings.name)
                 raise self._removed()
+            if self.autopilot is not None and self.passes_vote:
+                await self.autopilot.pass_vote(driver.hand_over)
             await driver.hand_over()
             await api.drain()
             return 0
@@ -395,6 +450,19 @@ class RunningMember:
             await api.close()
             driver.close()
             storage.close()
+
+    async def _until_removed(self, origin: Origin, node: Engine, peers: Peers) -> float:
+        """Return the seconds for which this member was away. A superseded one counts as away for ever."""
+        away = await _unless(
+            self._superseded, asyncio.ensure_future(until_removed(origin, node.status, peers.ask, is_new=self._is_new))
+        )
+        return inf if away is None else away
+
+    def _check_address(self, origin: Origin, membership: Membership) -> None:
+        members = decode_members(membership.context)
+        self._misplaced = moved(members, origin.node_id, self._settings.members, membership.voters)
+        if self._misplaced:
+            log.warning(events.MEMBER_MOVED, name=self._settings.name, reason=self._misplaced)
 
     def _connect(
         self, gate: ReleaseGate, replica: Replica, driver: Driver, service: MemberService
@@ -439,10 +507,7 @@ class RunningMember:
             known = {member.node_id: member for member in decode_members(membership.context)}
         elif origin.members:
             known = {member.node_id: member for member in origin.members}
-        if self._settings.seeds:  # the beginning of the log may name the member that this one has replaced
-            address = self._peers.identity.address
-            known = {key: member for key, member in known.items() if key == origin.node_id or member.address != address}
-        self._peers.set_members(known)
+        self._peers.set_members(known, places_of(decode_published(membership.context)))
 
 
 def _identity_of(origin: Origin) -> Identity:

@@ -12,8 +12,8 @@ from urllib.parse import urlsplit
 import msgspec
 
 from balancer.cluster.engine.quorum import majority
-from balancer.cluster.peers.frames import Address, Member
-from balancer.cluster.procedures import REFOUND, move_steps, rejoin_steps
+from balancer.cluster.peers.frames import Address, Member, Place
+from balancer.cluster.procedures import REFOUND, rejoin_steps
 from balancer.config.schema.addresses import split_port
 
 URL_MAX = 300
@@ -50,6 +50,11 @@ def with_heirs(members: Sequence[Member], heirs: Collection[int]) -> tuple[Publi
     return tuple(msgspec.structs.replace(published(member), is_heir=member.node_id in heirs) for member in members)
 
 
+def places_of(members: Sequence[PublishedMember]) -> dict[int, Place]:
+    """Return the places of the members that have moved."""
+    return {member.node_id: Place(member.moves, member.name, member.address) for member in members if member.moves}
+
+
 def with_client(members: Sequence[PublishedMember], node_id: int, url: str) -> list[PublishedMember]:
     return [msgspec.structs.replace(member, client=url) if member.node_id == node_id else member for member in members]
 
@@ -71,15 +76,8 @@ def advertised(url: str, peer_address: Address) -> str:
     return url if len(url) <= URL_MAX else ""
 
 
-def moved(
-    members: Sequence[Member],
-    node_id: int,
-    listed: Mapping[str, Address],
-    voters: Collection[int],
-    *,
-    automatic: bool = False,
-) -> str:
-    """Return advice if the configuration and the cluster have different peer addresses for this member, else "".
+def moved(members: Sequence[Member], node_id: int, listed: Mapping[str, Address], voters: Collection[int]) -> str:
+    """Return advice if the file and a manual membership have different peer addresses for this member, else "".
 
     The other members use the address that the cluster has stored. This address was set when the cluster was founded, or
     by `members add`.
@@ -95,7 +93,7 @@ def moved(
     )
     if len(in_place.intersection(voters)) < majority(len(voters)):
         return f"{difference}. Or move the cluster, which has no majority at its old addresses: {REFOUND}"
-    steps = move_steps(own.name) if automatic else rejoin_steps(own.name, in_file)
+    steps = rejoin_steps(own.name, in_file)
     return f"{difference}, or, to move the member, {steps}. If half of the members or more have moved, {REFOUND}"
 
 

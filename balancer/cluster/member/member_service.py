@@ -58,6 +58,7 @@ class MemberService(CoordinationService):
         self._survey: PeerSurvey | None = None
         self.linked: Callable[[], tuple[NodeId, ...]] = tuple
         self.seeds: tuple[str, ...] = ()  # the listed addresses, if the membership is automatic
+        self.moved: Callable[[], str] = str  # returns advice about members at new addresses
         self.tolerance: Tolerance | None = None  # by the last survey
         self._probe: asyncio.Future[str] | None = None
         self._probed_at = 0.0
@@ -134,7 +135,7 @@ class MemberService(CoordinationService):
         peers = tuple(await self._survey.states(asked))
         automatic, spares = bool(self.seeds), tuple(self.spares())
         self.tolerance = tolerance_of(members, (own, *peers), automatic=automatic, spares=spares) if members else None
-        return responses.PeerStatesResponse(self.header(0), peers, own, automatic, spares, self.seeds)
+        return responses.PeerStatesResponse(self.header(0), peers, own, automatic, spares, self.seeds, self.moved())
 
     def _own_state(self) -> responses.PeerState:
         driver = self._running

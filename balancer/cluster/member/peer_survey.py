@@ -50,6 +50,8 @@ class PeerSurvey:
             answer = await self._ask(member.address, question)
         except PeerError as error:
             return f"it was not reached at {member.address}: {error}"
+        if answer.former is not None:
+            return f"a machine with the data of another address answers at {member.address}"
         if answer.uuid != member.uuid:
             return f"a member with other data answers at {member.address}"
         return answer if answer.applied else "it has not received the log yet"

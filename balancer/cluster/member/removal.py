@@ -13,7 +13,8 @@ to be added, and has no data.
 
 A member of an automatic membership *joins by starting*, also after a removal: it then discards its data. The
 removal is committed, so a majority has everything that this data could add. If it was away for long, it was probably
-evicted, and starts again by itself. Otherwise an operator has removed it, and it waits for the next start.
+evicted, and starts again by itself. Otherwise an operator has removed it, and it waits for the next start. A
+member that is superseded (move_rules.py) also starts again by itself.
 """
 
 import asyncio

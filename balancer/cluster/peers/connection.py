@@ -106,6 +106,7 @@ class PeerConnection(asyncio.Protocol):
         self.closed = False
         self.made = False  # whether the transport exists
         self.address = ""
+        self.ip = ""  # of the other end
         self.resumed: Callable[[], None] | None = None
         self.tls: PeerTls | None = None  # set before the transport is made
         self.bytes_in = 0
@@ -123,6 +124,7 @@ class PeerConnection(asyncio.Protocol):
         self.made = True
         peer = transport.get_extra_info("peername")
         if isinstance(peer, tuple):
+            self.ip = peer[0].removeprefix("::ffff:")
             self.address = f"[{peer[0]}]:{peer[1]}" if ":" in peer[0] else f"{peer[0]}:{peer[1]}"
         if self.closed:  # closed during the TLS handshake
             self._transport.abort()

@@ -113,11 +113,31 @@ class Member(msgspec.Struct, frozen=True, array_like=True):
     uuid: Uuid
 
 
+class Place(msgspec.Struct, frozen=True):
+    """Where a member runs after `moves` confirmed moves."""
+
+    moves: int
+    name: str
+    address: str
+
+    def bars(self, moves: int, address: str) -> bool:
+        """Whether a process that has this member's identity, after `moves` and at `address`, was left behind."""
+        return self.moves > moves or (self.moves == moves > 0 and self.address != address)
+
+
+class Move(msgspec.Struct, frozen=True, array_like=True):
+    """The data directory of the member `former` is at `address` now, and an operator may confirm that."""
+
+    former: Member
+    address: Address
+
+
 class Ask(msgspec.Struct, frozen=True, array_like=True, tag="ask"):
     """Asks a member for its identity. Members ask this before they belong to a cluster.
 
     With an automatic membership, the sender names its `address`. If it has `begun`, `cluster_id` is its own cluster.
-    Otherwise, it is the cluster that the sender wants to join, or 0.
+    Otherwise, it is the cluster that the sender wants to join, or 0. The previous release ignores the fields after
+    `begun`.
     """
 
     name: Name
@@ -126,6 +146,10 @@ class Ask(msgspec.Struct, frozen=True, array_like=True, tag="ask"):
     address: Annotated[str, msgspec.Meta(max_length=ADDRESS_MAX)] = ""
     cluster_id: Number = 0
     begun: bool = False
+    stops: bool = False  # the sender wants to stop, and offers its vote
+    moves: Number = 0  # of the sender's origin
+    move: Move | None = None  # of the sender, if it waits for a confirmation
+    confirms: Move | None = None  # of the receiver; an operator has confirmed it
 
 
 class RestoredFrom(msgspec.Struct, frozen=True, array_like=True):
@@ -165,6 +189,13 @@ class Answer(msgspec.Struct, frozen=True, array_like=True, tag="answer"):
     seeds: tuple[Address, ...] = ()  # the listed addresses, if its membership is automatic
     founds: bool = False  # whether it would found a cluster with them now
     leader: Annotated[str, msgspec.Meta(max_length=ADDRESS_MAX)] = ""  # the address of its leader, if it has `seeds`
+    # The previous release sends none of the following fields.
+    follows_moves: bool = False  # whether it finds a member at its new address, and bars the old one
+    holds: bool = False  # a member that `stops` should wait, because a vote is moving
+    former: Uuid | None = None  # the member whose data directory it has, before it has begun
+    moves: tuple[Move, ...] = ()  # the unconfirmed moves that it knows at first hand
+    is_superseded: bool = False  # the log has given the place of the asking member to its disk at another address
+    seen_at: dict[Address, Words] = {}  # the IP addresses of the members with host names (names.py)
 
 
 Message = raft.Message | paxos.Message

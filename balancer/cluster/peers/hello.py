@@ -37,6 +37,7 @@ from balancer.cluster.peers.frames import (
     Member,
     Name,
     Number,
+    Place,
     Seal,
     Uuid,
     Words,
@@ -56,6 +57,7 @@ NONCE_SIZE = 32
 HELLO_MAX = 4096  # a peer may send this many bytes in total before it is accepted
 
 _NO_CLUSTER = "{} belongs to no cluster: its data directory is empty"
+_NOT_IN_PLACE = "{} has the data of a member from another address, and has not taken its place yet"
 _OTHER_MEMBER = " answers as {0.name} ({0.node_id:x}), not as "  # a part of a reason of `objection`
 
 type Purpose = Literal["link", "ask"]
@@ -85,6 +87,8 @@ class Hello(msgspec.Struct, frozen=True, array_like=True, tag="hello"):
     tls: bool = False
     newest_kind: Number = EntryKind.MEMBERSHIP  # with the defaults, an outdated member gets the reason for its refusal
     engine: Name = "raft"
+    moves: Number = 0
+    has_moved_data: bool = False
 
 
 class Proof(msgspec.Struct, frozen=True, array_like=True, tag="proof"):
@@ -110,6 +114,7 @@ class PeerIdentity(msgspec.Struct, frozen=True):
     Before the member belongs to a cluster, both ids are 0, and the member can only ask and answer questions. `address`
     comes from the member's own configuration. Peers use this address if they do not know the member yet. `newest_kind`
     is the highest `EntryKind` that the program of the member can apply. `engine` names its consensus engine.
+    `moves` counts its confirmed moves. With `has_moved_data`, it belongs to no cluster, but its directory is not empty.
     """
 
     cluster_id: int
@@ -119,6 +124,8 @@ class PeerIdentity(msgspec.Struct, frozen=True):
     address: str = ""
     newest_kind: int = max(EntryKind)
     engine: str = "raft"
+    moves: int = 0
+    has_moved_data: bool = False
 
 
 class Channel(msgspec.Struct, frozen=True):
@@ -157,7 +164,7 @@ def check_secret(secret: bytes) -> bytes:
 class Handshake(msgspec.Struct):
     """The handshake of one connection. Pass each payload to `take`, and send the result, until `accepted` is set.
 
-    - `known` has the known members by node id.
+    - `known` has the known members by node id, and `places` has those that have moved.
     - `expected` is the member that we connect to. It is None for incoming connections, and if we only ask a question.
     - `tls` means that this member can use TLS. `tls_required` means that it must use TLS. `tls_key` is the key of the
       configuration from which its TLS comes.
@@ -179,6 +186,7 @@ class Handshake(msgspec.Struct):
     channel: Channel = Channel()
     needed_kind: int = BASE_KIND
     automatic: bool = False
+    places: Mapping[NodeId, Place] = msgspec.field(default_factory=dict)
     peer: PeerIdentity | None = None
     accepted: bool = False
     outgoing: Seal | None = None
@@ -227,7 +235,7 @@ class Handshake(msgspec.Struct):
             return False
         if self.automatic and _OTHER_MEMBER.format(peer if self.initiator else own) in reason:
             return True
-        if reason not in (_NO_CLUSTER.format(own.name), _NO_CLUSTER.format(peer.name)):
+        if reason not in (_without_cluster(own), _without_cluster(peer)):
             return False
         return self.automatic or not own.cluster_id or peer.uuid in {member.uuid for member in self.known.values()}
 
@@ -248,6 +256,8 @@ class Handshake(msgspec.Struct):
                 tls=self.tls,
                 newest_kind=own.newest_kind,
                 engine=own.engine,
+                moves=own.moves,
+                has_moved_data=own.has_moved_data,
             )
         )
         return frame_bytes(self._hello, None)
@@ -261,6 +271,8 @@ class Handshake(msgspec.Struct):
             address=hello.address,
             newest_kind=hello.newest_kind,
             engine=printable(hello.engine),
+            moves=hello.moves,
+            has_moved_data=hello.has_moved_data,
         )
         if hello.version < OLDEST or hello.oldest > VERSION:
             raise HelloError(
@@ -311,7 +323,7 @@ class Handshake(msgspec.Struct):
         if peer.engine != self.own.engine:
             raise HelloError(_different_engines(self.own, peer))
         if self.purpose == "link":
-            reason = objection(self.own, peer, self.known, self.expected)
+            reason = objection(self.own, peer, self.known, self.expected) or left_behind(peer, self.places)
             if reason:
                 raise HelloError(reason)
         if self.secret:
@@ -362,9 +374,9 @@ def objection(own: PeerIdentity, peer: PeerIdentity, known: Mapping[NodeId, Memb
     know a new leader until this leader connects to it (thesis 4.1).
     """
     if not own.cluster_id:
-        return _NO_CLUSTER.format(own.name)
+        return _without_cluster(own)
     if not peer.cluster_id:
-        return _NO_CLUSTER.format(peer.name)
+        return _without_cluster(peer)
     if own.cluster_id != peer.cluster_id:
         return f"{peer.name} belongs to cluster {peer.cluster_id:x} and {own.name} to {own.cluster_id:x}"
     if own.node_id == peer.node_id:
@@ -378,6 +390,18 @@ def objection(own: PeerIdentity, peer: PeerIdentity, known: Mapping[NodeId, Memb
             f"its old id: {replace_steps(member.name, member.address)}"
         )
     return ""
+
+
+def left_behind(peer: PeerIdentity, places: Mapping[NodeId, Place]) -> str:
+    """Return why the peer must not use its identity any more, or "". Otherwise a copy could give a member two votes."""
+    place = places.get(peer.node_id)
+    if place is None or not place.bars(peer.moves, peer.address):
+        return ""
+    return f"{peer.name} has moved to {printable(place.address)}, so the copy at {printable(peer.address)} is refused"
+
+
+def _without_cluster(member: PeerIdentity) -> str:
+    return (_NOT_IN_PLACE if member.has_moved_data else _NO_CLUSTER).format(member.name)
 
 
 def _different_engines(own: PeerIdentity, peer: PeerIdentity) -> str:

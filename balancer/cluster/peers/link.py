@@ -8,9 +8,10 @@ import asyncio
 import contextlib
 import ssl
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from random import Random
 
 from balancer.backoff import Backoff
@@ -18,6 +19,7 @@ from balancer.cluster.peers.certificate_checks import explained, is_alert, is_of
 from balancer.cluster.peers.connection import End, Ending, PeerConnection, PeerError, PeerLimits
 from balancer.cluster.peers.frames import Member, frame_bytes
 from balancer.cluster.peers.hello import Handshake
+from balancer.cluster.peers.names import connect_by_name, is_name
 from balancer.config.schema.addresses import split_port
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
@@ -53,6 +55,7 @@ class Dialing:
     # Called when the link has frames that must be written at the end of this iteration of the event loop.
     unsent: Callable[[PeerLink], None]
     changed: Callable[[Member, bool], None]  # called when the link goes up or down
+    seen_at: Mapping[str, str]  # see `dial`
 
 
 class PeerLink:
@@ -170,7 +173,8 @@ class PeerLink:
             return PeerConnection(handshake, self._limits, opened=self._opened, received=_unexpected, ended=ended)
 
         try:
-            connection = await dial(self.member.address, make, self._limits, self._dialing.tls)
+            address, dialing = self.member.address, self._dialing
+            connection = await dial(address, make, self._limits, dialing.tls, dialing.seen_at.get(address, ""))
         except PeerError as error:
             return error.ending
         try:
@@ -231,27 +235,35 @@ async def dial(
     make: Callable[[], PeerConnection],
     limits: PeerLimits,
     tls: PeerTls | None,
+    seen_at: str = "",
 ) -> PeerConnection:
-    """Connect to `host:port`, with TLS if `tls` is set. Raises PeerError.
+    """Connect to `host:port`, with TLS if `tls` is set. `seen_at` is as in names.py. Raises PeerError.
 
     A member without `tls` closes the connection when TLS begins. If TLS is not required, connect to it again without
     TLS. If the certificate of the other member is wrong, there is no connection without TLS.
     """
+    open_with = partial(_open, address, make, limits, seen_at=seen_at)
     if tls is not None:
         try:
             *first, last = tls.offers() if isinstance(tls, TokenTls) else [Offer(tls.to_members())]
             for offer in first:
                 with suppress(_UnknownCaError):
-                    return await _open(address, make, limits, tls, offer)
-            return await _open(address, make, limits, tls, last)
+                    return await open_with(tls, offer)
+            return await open_with(tls, last)
         except _NoTlsError:
             if tls.required:
                 raise
-    return await _open(address, make, limits, None, None)
+    return await open_with(None, None)
 
 
 async def _open(
-    address: str, make: Callable[[], PeerConnection], limits: PeerLimits, tls: PeerTls | None, offer: Offer | None
+    address: str,
+    make: Callable[[], PeerConnection],
+    limits: PeerLimits,
+    tls: PeerTls | None,
+    offer: Offer | None,
+    *,
+    seen_at: str,
 ) -> PeerConnection:
     context, server_name = offer or (None, None)
     made: list[PeerConnection] = []
@@ -261,12 +273,16 @@ async def _open(
         made[0].tls = tls
         return made[0]
 
+    connection: PeerConnection
     try:
         host, port = split_port(address, "10.0.0.1:7001", zero=False)
         async with asyncio.timeout(limits.connect):
-            _, connection = await asyncio.get_running_loop().create_connection(
-                begin, host, port, ssl=context, server_hostname=server_name
-            )
+            create = partial(asyncio.get_running_loop().create_connection, begin, ssl=context)
+            if is_name(host):
+                sock = await connect_by_name(host, port, seen_at)
+                _, connection = await create(sock=sock, server_hostname=(server_name or host) if context else None)
+            else:
+                _, connection = await create(host, port, server_hostname=server_name)
         made.clear()
     except TimeoutError:
         raise PeerError(Ending(End.LOST, f"no connection within {limits.connect:g} s")) from None

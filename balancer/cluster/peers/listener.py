@@ -80,6 +80,18 @@ class PeerListener:
         for connection in list(self._links.values()):
             connection.end(End.CLOSED, reason)
 
+    def ip_of(self, node_id: NodeId) -> str:
+        """Return the IP address from which this member is connected, or ""."""
+        connection = self._links.get(node_id)
+        return "" if connection is None else connection.ip
+
+    def end_link(self, node_id: NodeId, objection: Callable[[PeerIdentity], str]) -> None:
+        """End the connection from this member if `objection` returns a reason."""
+        connection = self._links.get(node_id)
+        peer = None if connection is None else connection.handshake.peer
+        if connection is not None and peer is not None and (reason := objection(peer)):
+            connection.end(End.REFUSED, reason)
+
     async def close(self) -> None:
         """Close all connections and stop listening. No callbacks follow."""
         if self._closed:

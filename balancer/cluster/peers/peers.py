@@ -3,6 +3,9 @@
 Each member sends frames only on connections that it has opened itself, also when it replies. So the two directions
 never wait for each other. A received frame is passed on in the same iteration of the event loop. All frames of one
 iteration for the same peer are sent in one write.
+
+A member that has moved is dialed at its newest place, and refused at all others. The log names that place. Without a
+majority it cannot, so the member's own handshake counts as well.
 """
 
 import asyncio
@@ -10,6 +13,7 @@ import os
 import socket
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from random import Random
 
@@ -22,13 +26,15 @@ from balancer.cluster.peers.frames import (
     Frame,
     FrameError,
     Member,
+    Place,
     decode_frame,
     decoder,
     encode,
 )
-from balancer.cluster.peers.hello import NONCE_SIZE, Handshake, PeerIdentity, Purpose, check_secret
+from balancer.cluster.peers.hello import NONCE_SIZE, Handshake, PeerIdentity, Purpose, check_secret, left_behind
 from balancer.cluster.peers.link import Dialing, PeerCounters, PeerLink, dial
 from balancer.cluster.peers.listener import PeerListener
+from balancer.cluster.peers.names import is_name
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 from balancer.transport.tls.token_tls import PeerTls, TokenTls
@@ -92,7 +98,9 @@ class Peers:
         self.on_frame = on_frame
         self.on_ask = on_ask
         self.on_link = on_link
-        self.members: dict[NodeId, Member] = {}
+        self.members: dict[NodeId, Member] = {}  # at their newest places
+        self.places: dict[NodeId, Place] = {}  # of the members that have moved
+        self._listed: Mapping[NodeId, Member] = {}  # as `set_members` got them
         self.counters: dict[NodeId, PeerCounters] = {}
         self.others = PeerCounters()  # for all peers that are not members
         # Returns an `EntryKind`. Peers whose program cannot apply entries of this kind are refused.
@@ -109,6 +117,7 @@ class Peers:
         self._listener: PeerListener | None = None
         self._closing: set[asyncio.Task[None]] = set()
         self._closed = False
+        self.seen_at: dict[str, str] = {}  # the last IP address of each member with a host name, by its address
         self._dialing = Dialing(
             handshake=lambda member: self._handshake("link", member),
             limits=self._limits,
@@ -116,6 +125,7 @@ class Peers:
             tls=self._security.tls,
             unsent=self._has_unsent,
             changed=self._link_changed,
+            seen_at=self.seen_at,
         )
 
     # ---- called by the owner
@@ -135,13 +145,50 @@ class Peers:
     def become(self, identity: PeerIdentity) -> None:
         """Set the identity that this member got when it founded or joined a cluster. Call this before `set_members`."""
         self.identity = identity
+        self._follow(identity)
 
-    def set_members(self, members: Mapping[NodeId, Member]) -> None:
+    def set_members(self, members: Mapping[NodeId, Member], places: Mapping[NodeId, Place] | None = None) -> None:
         """Set the members of the cluster: connect to new and moved members, and close the links to removed ones
         when these have disconnected.
         """
+        for node_id in self._listed.keys() - members.keys():
+            self.places.pop(node_id, None)
+        self._listed = dict(members)
+        for node_id, place in (places or {}).items():
+            if place.moves >= self._moves_of(node_id):  # between two copies with equal counts, the log decides
+                self.places[node_id] = place
+        self._use_places()
+
+    def _moves_of(self, node_id: NodeId) -> int:
+        return self.places[node_id].moves if node_id in self.places else 0
+
+    def _follow(self, peer: PeerIdentity | None) -> None:
+        """Learn the new place of a member that has proven its identity."""
+        if peer is None or self._closed or peer.cluster_id != self.identity.cluster_id or not peer.address:
+            return
+        if peer.moves > self._moves_of(peer.node_id):
+            self.places[peer.node_id] = Place(peer.moves, peer.name, peer.address)
+            self._use_places()
+
+    def _hear_of(self, seen_at: Mapping[str, str]) -> None:
+        """Two members that have both moved may find each other only through a third."""
+        for node_id, link in self._links.items():
+            ip = seen_at.get(link.member.address, "")
+            if ip and not is_name(ip) and node_id not in self._connected:
+                self.seen_at[link.member.address] = ip
+
+    def _use_places(self) -> None:
+        own = self.identity
         self.members.clear()  # change the same mapping, because handshakes in progress use it
-        self.members.update(members)
+        for node_id, member in self._listed.items():
+            place = self.places.get(node_id)
+            present = member if place is None else Member(node_id, place.name, place.address, member.uuid)
+            # An old entry of the log may name the member that had this machine's address before.
+            if not self.is_automatic or node_id == own.node_id or present.address != own.address:
+                self.members[node_id] = present
+        if self._listener is not None:
+            for node_id in self.places:
+                self._listener.end_link(node_id, partial(left_behind, places=self.places))
         self._relink()
 
     def _relink(self) -> None:
@@ -149,6 +196,7 @@ class Peers:
         for node_id, link in list(self._links.items()):
             if members.get(node_id) != link.member:
                 self._end_link(self._links.pop(node_id))
+                self.seen_at.pop(link.member.address, None)
                 if node_id not in members:
                     self.counters.pop(node_id, None)
                     self._newest_kinds.pop(node_id, None)
@@ -211,6 +259,9 @@ class Peers:
 
         def received(connection: PeerConnection, payload: bytes) -> None:
             answer = _decode_answer(payload)
+            self._follow(connection.handshake.peer)
+            if answer.cluster_id == self.identity.cluster_id:
+                self._hear_of(answer.seen_at)
             if not answered.done():
                 answered.set_result(answer)
             connection.end(End.CLOSED, "answered")
@@ -232,7 +283,7 @@ class Peers:
         connection: PeerConnection | None = None
         try:
             async with asyncio.timeout(self._limits.ask):
-                connection = await dial(address, make, self._limits, self._security.tls)
+                connection = await dial(address, make, self._limits, self._security.tls, self.seen_at.get(address, ""))
                 return await answered
         except TimeoutError:
             raise PeerError(Ending(End.LOST, f"no answer within {self._limits.ask:g} s")) from None
@@ -271,6 +322,7 @@ class Peers:
             tls_key="token_file" if isinstance(tls, TokenTls) else "tls",
             needed_kind=self.needed_kind(),
             automatic=self.is_automatic,
+            places=self.places,
         )
 
     def _has_unsent(self, link: PeerLink) -> None:
@@ -300,10 +352,13 @@ class Peers:
             return
         self._connected.pop(node_id, None)
         if up:
+            self._follow(peer)
             self._newest_kinds[node_id] = peer.newest_kind
             if peer.address:
                 self._connected[node_id] = Member(node_id, peer.name, peer.address, peer.uuid)
             if link := self._links.get(node_id):
+                if self._listener is not None and is_name(link.member.address.rpartition(":")[0].strip("[]")):
+                    self.seen_at[link.member.address] = self._listener.ip_of(node_id)
                 link.hurry()
         self._relink()
 

@@ -224,6 +224,7 @@ class PeerStatesResponse(msgspec.Struct, frozen=True, omit_defaults=True):
     automatic: bool = False  # whether the cluster manages its voters by itself
     spares: tuple[int, ...] = ()  # the ids of the members whose absence is no problem
     seeds: tuple[str, ...] = ()  # the addresses in `members` of the member that answers, if that is a list
+    moved: str = ""  # which members have new addresses, and what an operator can do
 
 
 class MemberAddResponse(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -17,10 +17,11 @@ _PLACE: Path = ("coordination", "embedded")
 
 
 class Route(NamedTuple):
-    """The way to a host. `source` is this machine's address on it."""
+    """The way to a host. `source` is this machine's address on it, of IPv4 if there are both families."""
 
     source: str
     is_local: bool
+    is_dual_stack: bool = False
 
 
 class Machine(Protocol):
@@ -72,7 +73,7 @@ def complete_member(file: File, source: Source, base: str, machine: Machine) -> 
         "address": address,
         "name": embedded.name or name_at(address),
         "data_dir": data_dir,
-        "bind": embedded.bind or _wildcard_for(address, embedded.seeds, machine),
+        "bind": embedded.bind or _wildcard_for(address, embedded, machine),
         "join": embedded.join or address not in embedded.seeds,
     }
     section = section.model_copy(update={"embedded": embedded.model_copy(update=found)})
@@ -126,14 +127,21 @@ def _may_be_here(address: str, machine: Machine) -> bool:
     return route is None or route.is_local
 
 
-def _wildcard_for(address: str, seeds: list[str], machine: Machine) -> str | None:
-    """On its own machine, a host name may lead to loopback (as on Debian), or to no address yet."""
+def _wildcard_for(address: str, embedded: Embedded, machine: Machine) -> str | None:
+    """On its own machine, a host name may lead to loopback (as on Debian), or to no address yet. Behind NAT, the
+    machine does not have its IP address.
+    """
     host, port = backend_address(address)
-    if host == "localhost" or _is_ip(host):
+    if host == "localhost":
         return None
-    routes = (machine.route_to(backend_address(each)[0]) for each in seeds if each != address)
+    if _is_ip(host):
+        ip = ipaddress.ip_address(host)
+        if embedded.address is None or ip.is_loopback or _is_own_ip(address, machine):
+            return None
+        return host_and_port("::" if ip.version == 6 else "0.0.0.0", port)
+    routes = (machine.route_to(backend_address(each)[0]) for each in embedded.seeds if each != address)
     route = next(filter(None, routes), None) or machine.route_to(host)
-    is_ipv6 = route is not None and ":" in route.source
+    is_ipv6 = route is not None and (":" in route.source or route.is_dual_stack)
     return host_and_port("::" if is_ipv6 else "0.0.0.0", port)
 
 

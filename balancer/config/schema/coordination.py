@@ -172,7 +172,7 @@ class Embedded(Base):
     bind: BindAddress | None = key(
         None,
         description="Address to listen on for other members. Unset: the address of this member. If that is a host name "
-        "and `members` is a list, all addresses of the machine.",
+        "or behind NAT, and `members` is a list, all addresses of the machine.",
     )
     data_dir: FilePath | None = key(
         None,

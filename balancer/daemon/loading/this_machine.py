@@ -47,7 +47,8 @@ class ThisMachine:
         for family, _, _, _, address in sorted(found, key=lambda each: each[0] != socket.AF_INET):
             with suppress(OSError):
                 routes.append(_route(family, str(address[0])))
-        return max(routes, key=lambda route: route.is_local, default=None)
+        best = max(routes, key=lambda route: route.is_local, default=None)
+        return best and best._replace(is_dual_stack=len({":" in route.source for route in routes}) > 1)
 
     def saved_address(self, data_dir: str) -> str | None:
         return own_address.load(data_dir)

@@ -15,7 +15,7 @@ from urllib.parse import urlencode, urlsplit
 from msgspec.structs import replace
 
 from balancer import __version__
-from balancer.client.connect import Connector, connected_socket
+from balancer.client.connect import Connector
 from balancer.client.http import Connect, exchange_once
 from balancer.client.tls import Tls
 from balancer.config.model import Pool, Provider, ResolvedBackend
@@ -24,6 +24,7 @@ from balancer.daemon.logins.documents import ProviderError, without_query
 from balancer.daemon.messages.worker import Prepare
 from balancer.daemon.outgoing_proxy import proxy_for
 from balancer.health.standing import Standing
+from balancer.transport.api.first_connection import connected_socket
 from balancer.transport.api.http_client import ExchangeError, HttpClientError, Response, request_head
 from balancer.transport.sockets.proxy_protocol import header_for
 from balancer.transport.tls.contexts import client_context, requested_name

@@ -23,10 +23,10 @@ import msgspec
 
 from balancer import python_process
 from balancer.clock import monotonic
-from balancer.config.model import Bind, Config
+from balancer.config.model import Config, EmbeddedCluster
 from balancer.disk.atomic_file import replacing
 from balancer.fleet.member.messages import MemberStart
-from balancer.transport.sockets.listening import BindError, bind_sockets
+from balancer.transport.sockets.listening import BindError, bind_dual_stack, bind_sockets
 from balancer.version import COMMIT
 
 FILE: Final = "early-start.json"
@@ -135,8 +135,8 @@ def start(config_path: str) -> EarlyMember | None:
     sockets: dict[str, socket.socket] = {}
     ours, theirs = socket.socketpair()
     try:
-        for what, address in saved.orders.cluster.addresses.items():
-            sockets[what] = _bound(address)
+        for what in saved.orders.cluster.addresses:
+            sockets[what] = _bound(saved.orders.cluster, what)
         descriptors = {what: sock.fileno() for what, sock in sockets.items()}
         orders = msgspec.structs.replace(saved.orders, channel=theirs.fileno(), **descriptors)
         member = EarlyMember(orders, spawn(orders), ours, sockets)
@@ -153,18 +153,24 @@ def start(config_path: str) -> EarlyMember | None:
     return member
 
 
-def _bound(address: Bind) -> socket.socket:
+def listen(cluster: EmbeddedCluster, what: str) -> socket.socket:
+    """Open the socket for one of the member's `addresses`. A host name may have both families. Raises BindError."""
+    address = cluster.addresses[what]
+    if what == "peer" and address.host == "::" and not cluster.members[cluster.name].startswith("["):
+        return bind_dual_stack(address)
+    return bind_sockets(address, 1)[0]
+
+
+def _bound(cluster: EmbeddedCluster, what: str) -> socket.socket:
     """Bind an address. After a crash, the old member may still use it for a moment."""
     until = monotonic() + FREE_WITHIN
     while True:
         try:
-            (sock,) = bind_sockets(address, 1)
+            return listen(cluster, what)
         except BindError as error:
             if not error.in_use or monotonic() > until:
                 raise
             time.sleep(_BIND_AGAIN)
-        else:
-            return sock
 
 
 def _saved(config_path: str) -> SavedOrders | None:

@@ -14,6 +14,7 @@ import asyncio
 import contextlib
 import socket
 import sys
+from collections.abc import Awaitable
 from pathlib import Path
 
 import msgspec
@@ -36,6 +37,8 @@ from balancer.daemon.processes.process_setup import (
 from balancer.fleet.member.messages import (
     REPORT_EVERY,
     MemberAdmin,
+    MemberConfirm,
+    MemberConfirmed,
     MemberConnection,
     MemberKeys,
     MemberLogLevel,
@@ -64,7 +67,7 @@ SURVEY_EVERY = 5.0
 class MemberProgram:
     def __init__(self, orders: MemberStart, secret: bytes) -> None:
         self._stop = asyncio.Event()
-        self._attaching: set[asyncio.Task[None]] = set()
+        self._tasks: set[asyncio.Future[None]] = set()
         self._survey: asyncio.Task[object] | None = None
         self._survey_due = 0.0
         self._surveyed: object = None  # what this member knew when the last survey began
@@ -115,9 +118,9 @@ class MemberProgram:
         match received.message:
             case MemberConnection():
                 connection = socket.socket(fileno=received.descriptors.pop())
-                attaching = asyncio.ensure_future(self._member.own.attach(connection))
-                self._attaching.add(attaching)
-                attaching.add_done_callback(self._attaching.discard)
+                self._start(self._member.own.attach(connection))
+            case MemberConfirm(addresses):
+                self._start(self._confirm(addresses))
             case MemberPrefixes(prefixes):
                 self._member.own.allow_reading(prefixes)
             case MemberKeys(keys, preferred):
@@ -128,11 +131,20 @@ class MemberProgram:
                 self._member.admin_token.admin_url = url
             case MemberRevocations(revoked):
                 self._member.revoked.report(revoked)
-            case MemberStop():
+            case MemberStop(passes_vote):
+                self._member.passes_vote = passes_vote
                 self._stop.set()
             case MemberLogLevel(level):
                 logs.set_level(level)
         received.close_descriptors()
+
+    def _start(self, work: Awaitable[None]) -> None:
+        task = asyncio.ensure_future(work)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+    async def _confirm(self, addresses: tuple[str, ...]) -> None:
+        self._send(MemberConfirmed(await self._member.confirm_moves(addresses)))
 
     def _ready(self) -> None:
         self._send(MemberReady())

@@ -10,10 +10,12 @@ import msgspec
 
 from balancer.clock import monotonic
 from balancer.cluster.api.admin_token import digest_of
+from balancer.cluster.procedures import PASS_WITHIN
 from balancer.cluster.storage.errors import EXIT_REMOVED, EXIT_SUSPECT
 from balancer.config.model import EmbeddedCluster, Log
 from balancer.config.schema.addresses import backend_address
-from balancer.daemon.member_process.early_member import EarlyMember, spawn
+from balancer.daemon.member_process.early_member import EarlyMember, listen, spawn
+from balancer.daemon.member_process.move_confirmations import MoveConfirmations
 from balancer.daemon.privileges.privileges import as_starter
 from balancer.daemon.processes.worker_process import describe_end, until_ended
 from balancer.daemon.workers.restart_backoff import RestartBackoff
@@ -21,6 +23,7 @@ from balancer.fleet.member.connections import MemberConnections
 from balancer.fleet.member.messages import (
     REPORT_EVERY,
     MemberAdmin,
+    MemberConfirmed,
     MemberKeys,
     MemberLogLevel,
     MemberMessage,
@@ -39,7 +42,7 @@ from balancer.telemetry.logs import get_logger
 from balancer.transport.ipc.message_channel import Channel, ChannelError, Received, pair
 from balancer.transport.scheduling.containment import keep_running
 from balancer.transport.scheduling.ticks import sleep_about
-from balancer.transport.sockets.listening import BindError, bind_sockets, bound, url
+from balancer.transport.sockets.listening import BindError, bound, url
 
 log = get_logger()
 
@@ -104,6 +107,7 @@ class MemberProcess:
         self.serves = False
         self.failure = ""  # why the member was last down
         self.connections = MemberConnections()
+        self.confirmations = MoveConfirmations(self._send)
         try:
             if bind:
                 self._bind()
@@ -178,9 +182,9 @@ class MemberProcess:
             await asyncio.sleep(max(delay, 0.1))
 
     def _bind(self) -> None:
-        for what, address in self._addresses.items():
+        for what in self._addresses:
             if what not in self._sockets:
-                (self._sockets[what],) = bind_sockets(address, 1)
+                self._sockets[what] = listen(self._cluster, what)
         self.connections.bind_problem = ""
 
     def _report_unbound(self, error: BindError) -> None:
@@ -253,15 +257,15 @@ class MemberProcess:
         """The start parameters of the member, without file descriptors."""
         return MemberStart(self._cluster, -1, -1, -1, self._log, self._hosts)
 
-    async def stop(self) -> None:
-        """Stop the member in an orderly way, and kill it if this takes too long."""
+    async def stop(self, *, passes_vote: bool = False) -> None:
+        """Stop the member in an orderly way, and kill it if this takes too long. An upgrade passes no vote on."""
         self._stopping = True
         self._unbind()  # otherwise the kernel would accept clients that the member no longer serves
         process = self._process
         if process is not None:
-            self._send(MemberStop())
+            self._send(MemberStop(passes_vote))
             try:
-                async with asyncio.timeout(STOP_WITHIN):
+                async with asyncio.timeout(STOP_WITHIN + (PASS_WITHIN if passes_vote else 0.0)):
                     await until_ended(process)
             except TimeoutError:
                 process.kill()
@@ -312,6 +316,8 @@ class MemberProcess:
                 log.info(events.MEMBER_READY, name=self._cluster.name, address=self.url, engine=self._cluster.engine)
                 self.serves = True
                 self._served()
+            case MemberConfirmed(problem):
+                self.confirmations.answered(problem)
             case MemberWaits() as waits:
                 self.connections.waits = waits
             case MemberReport() as report:

@@ -21,7 +21,7 @@ class MemberUpgrade:
         return MemberState("starting" if origin is None or origin.begun else "waiting")
 
     async def stop(self) -> None:
-        await self._member.stop()
+        await self._member.stop(passes_vote=True)
         self._member.serves = False
         self._member.failure = "`balancer stop --member` has stopped it"
         self._member.connections.ended(self._member.failure, remedy="`balancer upgrade` starts it again.")

@@ -13,10 +13,11 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from balancer.clock import monotonic
-from balancer.cluster.member.auto_bootstrap_rules import has_moved, is_blank_copy
+from balancer.cluster.member.auto_bootstrap_rules import is_blank_copy
 from balancer.cluster.member.bootstrap import StartRefusedError, check_settings, load_origin, origin_in
 from balancer.cluster.member.bootstrap_rules import Origin
-from balancer.cluster.procedures import REFOUND, START_EMPTY, move_steps, rejoin_steps
+from balancer.cluster.member.move_rules import has_moved
+from balancer.cluster.procedures import MOVE, REFOUND, START_EMPTY, rejoin_steps
 from balancer.cluster.storage.disk import OsDisk
 from balancer.cluster.storage.errors import HUNG, IdentityError
 from balancer.config.model import EmbeddedCluster
@@ -132,11 +133,14 @@ def _check_address(cluster: EmbeddedCluster, before: EmbeddedCluster, origin: Or
     if address in (known, running):
         return
     if cluster.automatic:
-        change, steps = f"{cluster.name} would have the address {address}", move_steps(cluster.name)
+        change, steps = f"{cluster.name} would have the address {address}", f"To move the member, {MOVE}"
     else:
-        change, steps = f"`members` has {address} for {cluster.name}", rejoin_steps(cluster.name, address)
+        change = f"`members` has {address} for {cluster.name}"
+        steps = (
+            f"To move one of three or more members, {rejoin_steps(cluster.name, address)}. To move the only member, "
+            f"or half of them or more, {REFOUND}"
+        )
     raise StartRefusedError(
         f"{change}, but its cluster knows it at {known}, and other members connect only to that address. Write {known} "
-        f"again. To move one of three or more members, {steps}. To move the only member, or half of them or more, "
-        f"{REFOUND}"
+        f"again. {steps}"
     )

@@ -60,7 +60,7 @@ class MemberReport(msgspec.Struct, frozen=True, tag="report"):
     slow_sync: float = 0.0  # seconds that a sync takes, if the disk is slow
     tolerance: Tolerance | None = None
     addresses: dict[str, str] = {}  # of all members, by name
-    moved: str = ""  # advice, if the cluster knows this member at another address
+    moved: str = ""  # advice, if members have new addresses
     foreign: tuple[str, ...] = ()  # the addresses at which members of another cluster run
     spares: tuple[str, ...] = ()  # the names of the members whose absence is no problem
 
@@ -73,7 +73,21 @@ class MemberWaits(msgspec.Struct, frozen=True, tag="waits"):
 
 
 class MemberStop(msgspec.Struct, frozen=True, tag="stop"):
-    """Asks the member to stop in an orderly way."""
+    """Asks the member to stop in an orderly way. With `passes_vote`, a successor gets its vote first."""
+
+    passes_vote: bool = False
+
+
+class MemberConfirm(msgspec.Struct, frozen=True, tag="confirm"):
+    """An operator confirms that the data directories of members have moved to these addresses."""
+
+    addresses: tuple[str, ...]
+
+
+class MemberConfirmed(msgspec.Struct, frozen=True, tag="confirmed"):
+    """The answer to `MemberConfirm`. `problem` is "" if the cluster writes again."""
+
+    problem: str
 
 
 class MemberLogLevel(msgspec.Struct, frozen=True, tag="level"):
@@ -121,6 +135,8 @@ MemberMessage = (
     | MemberReport
     | MemberWaits
     | MemberStop
+    | MemberConfirm
+    | MemberConfirmed
     | MemberLogLevel
     | MemberConnection
     | MemberPrefixes

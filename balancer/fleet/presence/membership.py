@@ -245,7 +245,7 @@ def _no_majority(report: MemberReport, reasons: dict[str, str]) -> Problem:
     else:
         remedy = (
             "Start the missing members, or repair the network to them. Traffic continues, but locks and shared changes "
-            f"do not work. If they are lost for ever or have new addresses, {REFOUND}."
+            f"do not work. If they are lost for ever, {REFOUND}."
         )
     return problem_kinds.NO_MAJORITY.problem(text, remedy=remedy, details=_lines(reasons))
 

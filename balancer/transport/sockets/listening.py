@@ -73,6 +73,16 @@ def bind_sockets(bind: Bind, slots: int, *, exclusive: bool = True, ahead: bool 
     return sockets
 
 
+def bind_dual_stack(bind: Bind) -> socket.socket:
+    """Open one socket on `[::]` that also accepts IPv4. Raises BindError."""
+    try:
+        sock = socket.create_server(("::", bind.port), family=socket.AF_INET6, backlog=BACKLOG, dualstack_ipv6=True)
+    except OSError as error:
+        raise BindError(bind, _why(bind, error), in_use=error.errno == errno.EADDRINUSE) from error
+    sock.setblocking(False)
+    return sock
+
+
 def bind_to(sock: socket.socket, where: tuple[object, ...], *, ahead: bool) -> None:
     """With `ahead`, the machine need not have the address yet. The socket then works as soon as it has."""
     try:

@@ -160,6 +160,7 @@ ADMIN_ROUTES = {
     "POST /api/v1/reload": CONTROL,
     "POST /api/v1/upgrade": CONTROL,
     "POST /api/v1/upgrade/member/stop": CONTROL,
+    "POST /api/v1/cluster/moves": CONTROL,
     "GET /api/v1/cluster/credential": ONLY_TOKEN,
 }
 """The routes of the admin API. Each change gets a body that it rejects after the check of the caller."""

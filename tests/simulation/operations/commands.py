@@ -6,6 +6,7 @@ Each answer about a member goes to the laws. A command that fails is repeated, u
 import asyncio
 import inspect
 import io
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 import click
@@ -65,6 +66,13 @@ class Commands:
                 world.note(f"{command}: confirmed", machine)
                 world.laws.answered(name, {role}, f"{command} was confirmed")
                 return
+            await self._think()
+
+    async def remove_if_present(self, machine: Machine) -> None:
+        """For an automatic membership, which may evict the member first."""
+        while self._world.laws.role(machine.name) != "absent":
+            with suppress(CoordinationError, click.ClickException):
+                await self._members("remove", machine)
             await self._think()
 
     async def transfer(self, machine: Machine) -> None:

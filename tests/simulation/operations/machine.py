@@ -96,8 +96,6 @@ class Machine:
         self.join = join
         self.listed: dict[str, str] = {}
         self.seeds: tuple[str, ...] = ()
-        self.address = f"{ip_of(host)}:{PEER_PORT}"
-        self.url = f"http://{ip_of(host)}:{CLIENT_PORT}"
         self.disk = TimedDisk(self)
         self.disk.seed(world.rng.getrandbits(32))
         self.process: Process | None = None
@@ -107,6 +105,14 @@ class Machine:
         self.exit_status: int | None = None
         self.last_error = ""
         self._stop = asyncio.Event()
+
+    @property
+    def address(self) -> str:
+        return f"{ip_of(self.host)}:{PEER_PORT}"
+
+    @property
+    def url(self) -> str:
+        return f"http://{ip_of(self.host)}:{CLIENT_PORT}"
 
     @property
     def status(self) -> Status | None:
@@ -125,9 +131,11 @@ class Machine:
         self.wanted, self.exit_status = True, None
         self.world.after(0.0, self._spawn)
 
-    async def stop(self) -> None:
+    async def stop(self, *, passes_vote: bool = False) -> None:
         """Stop the balancer, and wait for its end."""
         self.wanted = False
+        if self.member is not None:
+            self.member.passes_vote = passes_vote
         while self.process is not None:
             self.terminate()
             await asyncio.sleep(0.05)

@@ -38,8 +38,8 @@ if TYPE_CHECKING:
 
 TICK = 0.1
 """Seconds per tick. Most of the cost of a history would be ticks, if they were as short as in the daemon."""
-DEAD_AFTER = 20.0
-"""Seconds that stand for the ten minutes after which a voter yields its vote."""
+DEAD_AFTER = 25.0
+"""Seconds that stand for the ten minutes after which a spare is evicted."""
 
 # Each start of a member builds the same codecs again, which would take a third of a history's time.
 _decoder, _encoder = cache(json.Decoder), cache(json.Encoder)

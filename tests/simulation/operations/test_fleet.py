@@ -22,6 +22,8 @@ FULL_SEEDS, FULL_CHUNK = scaled(500), 125
 USUAL = ("acknowledged writes", "writes found again")
 RARE = (
     *(f"step: {step}" for step in ("join", "clone", "wipe", "wipe twice", "yield vote", "evict", "reboot all")),
+    *(f"step: {step}" for step in ("refresh", "move", "swap", "clone while cut off")),
+    *("votes passed on", "members superseded", "confirmations of moves", "copies at an old address"),
     *(f"disaster: {disaster}" for disaster in ("lose majority", "wipe at random", "lose listed", "refound")),
     *("voters removed", "learners removed", "learners evicted", "votes yielded"),
     *("survived random wipes", "snapshots received"),

@@ -70,6 +70,12 @@ def test_an_unlisted_machine_joins_from_its_own_address_with_the_port_of_the_oth
     assert member.seeds == ("10.0.0.1:7100",)
 
 
+def test_a_machine_behind_nat_listens_on_its_own_addresses() -> None:
+    keys = "members: [203.0.113.1, 203.0.113.2], address: 203.0.113.1"
+    assert member_of(keys, FakeMachine("10.0.0.1")).peer == Bind(host="0.0.0.0", port=7001)
+    assert member_of(keys, FakeMachine("203.0.113.1")).peer == Bind(host="203.0.113.1", port=7001)
+
+
 def test_each_key_can_be_written() -> None:
     member = member_of(f'{THREE}, name: b, address: 10.0.0.2, bind: "0.0.0.0:7", data_dir: d', FakeMachine(""))
     assert member.members == {"10.0.0.1": "10.0.0.1:7001", "b": "10.0.0.2:7001", "10.0.0.3": "10.0.0.3:7001"}

@@ -9,10 +9,10 @@ import pytest
 from balancer.cluster.engine.log_entry import Membership
 from balancer.cluster.engine.status import PeerStatus, Role, Status
 from balancer.cluster.member.autopilot import Autopilot
-from balancer.cluster.member.autopilot_rules import DEAD_AFTER
+from balancer.cluster.member.autopilot_rules import DEAD_AFTER, YIELD_AFTER
 from balancer.cluster.member.bootstrap_rules import decode_members, encode_members
 from balancer.cluster.member.member_addresses import with_heirs
-from balancer.cluster.peers.frames import Member
+from balancer.cluster.peers.frames import Member, Place
 from balancer.cluster.peers.hello import PeerIdentity
 from tests.support.running.virtual_loop import run_virtually
 
@@ -35,6 +35,8 @@ class Leader:
 
     def __init__(self, membership: Membership, stuck: Mapping[int, tuple[int, int]]) -> None:
         self.membership = membership
+        self.places: dict[int, Place] = {}
+        self.seen_at: dict[str, str] = {}
         self.silent: set[int] = set()
         self._stuck = stuck
         self._frames = 0
@@ -74,7 +76,7 @@ def test_a_member_that_sends_frames_but_never_catches_up_yields_its_seat(
     async def scenario() -> None:
         leader = Leader(membership, {3: progress})
         autopilot = autopilot_of(leader)
-        await asyncio.sleep(DEAD_AFTER - 5)
+        await asyncio.sleep(YIELD_AFTER - 5)
         assert leader.membership == membership
         await asyncio.sleep(10)
         assert (leader.membership.voters, leader.membership.learners) == ((1, 2, 4), (3,))

@@ -21,6 +21,8 @@ from balancer.cluster.member.autopilot_rules import (
     next_step,
     obstacle,
     occupant,
+    relocation,
+    should_wait,
 )
 from balancer.cluster.member.bootstrap_rules import (
     Agree,
@@ -32,7 +34,8 @@ from balancer.cluster.member.bootstrap_rules import (
     decode_members,
     encode_members,
 )
-from balancer.cluster.peers.frames import Answer, Member
+from balancer.cluster.member.member_addresses import decode_published
+from balancer.cluster.peers.frames import Answer, Member, Place
 from tests.support.running.tiers import scaled
 
 FEW, MANY = 100, scaled(10_000)
@@ -62,10 +65,61 @@ def test_the_voters_grow_to_an_odd_number_of_at_most_five(voters: int, learners:
     assert len(settled(cluster(voters, learners), {}).voters) == wanted
 
 
-def test_a_voter_yields_after_ten_minutes_and_only_to_a_learner_that_has_caught_up() -> None:
-    assert settled(cluster(3, 1), {2: 599.0}).voters == (1, 2, 3)
-    assert settled(cluster(3, 1), {2: 600.0}).voters == (1, 3, 4)
+def test_a_voter_yields_after_twenty_seconds_and_only_to_a_learner_that_has_caught_up() -> None:
+    assert settled(cluster(3, 1), {2: 19.0}).voters == (1, 2, 3)
+    assert settled(cluster(3, 1), {2: 20.0}).voters == (1, 3, 4)
     assert settled(cluster(3, 1), {2: 9e9, 4: 1.0}).voters == (1, 2, 3)
+
+
+def passed(old: Membership, stopping: set[int], behind: dict[int, float] | None = None, leader: int = 1) -> Membership:
+    behind = behind or {}
+    while step := next_step(old, behind, [each for each in old.learners if each not in behind], stopping, leader):
+        old = step.membership
+    return old
+
+
+def test_a_member_that_returns_does_not_take_its_vote_back() -> None:
+    assert settled(settled(cluster(3, 1), {2: 20.0}), {}).voters == (1, 3, 4)
+
+
+def test_a_voter_that_stops_passes_its_vote_only_to_a_learner_that_stays() -> None:
+    assert passed(cluster(3, 1), {2}).voters == (1, 3, 4)
+    assert passed(cluster(3, 1), {2, 4}).voters == (1, 2, 3)
+    assert passed(cluster(3), {2}).voters == (1, 2, 3)
+    assert should_wait(cluster(3, 1), 2, present={1, 3, 4})
+    assert not should_wait(cluster(3, 1), 2, present={1, 3})
+    assert not should_wait(passed(cluster(3, 1), {2}), 2, present={1, 3, 4})
+
+
+def test_while_a_voter_stops_the_only_successor_replaces_one_that_has_just_crashed() -> None:
+    assert passed(cluster(3, 1), {2}, behind={3: 2.0}).voters == (1, 2, 4)
+
+
+def test_the_only_voter_shares_its_seat_and_the_next_leader_keeps_it() -> None:
+    shared = passed(cluster(1, 1), {1})
+    assert shared.voters == (1, 2)
+    assert should_wait(shared, 1, present={2})
+    assert should_wait(shared, 2, present={1})
+    assert passed(shared, set(), leader=2).voters == (2,)
+    assert passed(shared, set(), leader=1).voters == (1,)  # it was killed, and has started again
+    assert passed(cluster(2), set()).voters == (1, 2)
+
+
+def test_a_disk_at_a_new_address_takes_the_place_of_its_silent_member() -> None:
+    step = admission(cluster(3, 1), Member(9, "n2", "new:1", b"9" * 16), replaces=0, silent_former=2)
+    assert step is not None
+    assert (step.action, settled(step.membership, {}).voters) == ("moved", (1, 3, 9))
+    assert [each.node_id for each in decode_members(step.membership.context)] == [1, 3, 4, 9]
+
+
+def test_confirmed_moves_are_recorded_once_and_change_no_vote() -> None:
+    swapped = {2: Place(1, "n3", "n3:1"), 3: Place(1, "n2", "n2:1")}
+    step = relocation(cluster(3), swapped)
+    assert step is not None
+    assert step.membership.voters == (1, 2, 3)
+    recorded = [(each.address, each.moves) for each in decode_published(step.membership.context)]
+    assert recorded == [("n1:1", 0), ("n3:1", 1), ("n2:1", 1)]
+    assert relocation(step.membership, swapped) is None
 
 
 def test_a_replacement_gets_the_vote_although_another_learner_is_ready_first() -> None:
@@ -84,9 +138,9 @@ def test_an_old_answer_evicts_no_newer_member() -> None:
 
 def test_a_taken_name_and_a_full_cluster_keep_a_member_out() -> None:
     full = decode_members(cluster(5, MEMBERS_MAX - 5).context)
-    assert "has the name n2" in obstacle(full[:3], "n2", "other:1")
-    assert "64 members" in obstacle(full, "new", "new:1")
-    assert not obstacle(full, "n2", "n2:1")
+    assert "has the name n2" in obstacle(full[:3], "n2", 0)
+    assert "64 members" in obstacle(full, "new", 0)
+    assert not obstacle(full, "n2", 2)
 
 
 def test_only_an_unlisted_learner_without_a_seat_is_evicted() -> None:
@@ -276,7 +330,7 @@ class History:
                 is_evicted = node_id not in (*new.voters, *new.learners)
                 if is_evicted or (node_id in old.voters and node_id not in new.voters):
                     assert not machine.up
-                    assert self.now - machine.down_since >= TEN_MINUTES
+                    assert self.now - machine.down_since >= (TEN_MINUTES if is_evicted else 20.0)
                 if is_evicted:
                     assert node_id in old.learners, "a voter with data was removed"
                     assert machine.address not in self.seeds, "a listed member with data was removed"

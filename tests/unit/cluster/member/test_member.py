@@ -132,12 +132,31 @@ def test_a_moved_member_keeps_its_data_until_its_own_cluster_has_added_it(machin
         running, before = machines.running, files()
         async with running("stranger", "stranger", "stranger"), running("new", "moved", "old", "stranger") as moved:
             await until(lambda: moved.bootstrap and "belongs to cluster" in moved.bootstrap.unreached, PATIENCE)
-            await until(lambda: moved.bootstrap and "snapshot save" in moved.bootstrap.waits_for, PATIENCE)
+            await until(lambda: moved.bootstrap and "confirm-move" in moved.bootstrap.waits_for, PATIENCE)
             assert files() == before
             async with running("old", "old", "old"):
                 await until(lambda: moved.autopilot and moved.service and len(moved.service.members()) == 2, PATIENCE)
         assert files()["identity"] != before["identity"]
 
+    asyncio.run(scenario())
+
+
+def test_a_confirmed_move_keeps_the_identity_and_the_log_records_the_address(machines: Machines) -> None:
+    async def scenario() -> None:
+        async with machines.running("new", "moved", "new") as moved:
+            await until(lambda: moved.moved, PATIENCE)
+            address = moved.moved.removesuffix("`").rpartition(" ")[2]
+            assert "no member waits" in await moved.confirm_moves(["192.0.2.9:7001"])
+            assert await moved.confirm_moves([address]) == ""
+            service = moved.service
+            assert service is not None
+            await until(lambda: service.members()[0].address == address, PATIENCE)
+            assert (service.members()[0].name, service.members()[0].uuid) == ("new", before.uuid)
+        async with machines.running("new", "moved", "new") as again:
+            await until(lambda: again.autopilot, PATIENCE)
+
+    before = load_origin(OsDisk(str(machines._folder / "moved")))
+    assert before is not None
     asyncio.run(scenario())
 
 

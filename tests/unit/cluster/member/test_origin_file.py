@@ -46,5 +46,7 @@ def test_an_origin_with_an_unknown_engine_is_refused() -> None:
 
 
 def test_a_member_of_an_automatic_membership_learns_what_to_do_with_another_name() -> None:
-    with pytest.raises(StartRefusedError, match=r"write `name: n1`.* directory away.* new addresses, .*snapshot save"):
+    with pytest.raises(
+        StartRefusedError, match=r"write `name: n1`.* directory away.* address changes too, .*takes its old place"
+    ):
         check_settings(PAXOS, "n2", "paxos", automatic=True)

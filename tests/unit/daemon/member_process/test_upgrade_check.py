@@ -7,6 +7,7 @@ import pytest
 
 from balancer.cluster.member.bootstrap import save_origin
 from balancer.cluster.member.bootstrap_rules import Origin
+from balancer.cluster.procedures import MOVE, START_EMPTY
 from balancer.cluster.storage.disk import OsDisk
 from balancer.config.model import Bind, EmbeddedCluster
 from balancer.daemon.member_process import upgrade_check
@@ -26,5 +27,5 @@ def test_only_a_manual_membership_gets_the_manual_steps(
     monkeypatch.setattr(upgrade_check, "member_below", lambda _: PredecessorMember(before, folder))
     with pytest.raises(UnableError) as refused:
         upgrade_check.check_member(msgspec.structs.replace(before, **change), 1, ())
-    assert ("it joins as a new member" in str(refused.value)) == automatic
+    assert any(steps in str(refused.value) for steps in (START_EMPTY, MOVE)) == automatic
     assert ("then set `join: true`" in str(refused.value) or "members add" in str(refused.value)) != automatic
