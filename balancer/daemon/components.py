@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 
 from balancer.admin.api import AdminApi
 from balancer.admin.changes import ReloadResult
+from balancer.admin.removed_backends import RemovedBackends
 from balancer.clock import wall
 from balancer.config.model import Config, Coordination
 from balancer.config.model.pool_tls import SYSTEM_AUTHORITIES
@@ -22,7 +23,6 @@ from balancer.daemon.admin.history_view import history_paths
 from balancer.daemon.admin.operator import Operator
 from balancer.daemon.admin.own_report import OwnReport
 from balancer.daemon.admin.process import process_paths
-from balancer.daemon.admin.removed_backends import RemovedBackends
 from balancer.daemon.admin.request_view import RequestView
 from balancer.daemon.admin.restriction_requests import RestrictionRequests
 from balancer.daemon.admin.servers import port_problems

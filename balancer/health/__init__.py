@@ -1,7 +1,8 @@
 """Decisions about failing backends. No I/O. docs/concepts/failing-backends.md links each default rule to its code.
 
 - `standing` has the states of a backend's health.
-- `checks` judges health checks.
+- `checks` judges health checks, and `quick_checks` limits the early ones.
+- `kept_sessions` finds out when all sticky sessions at a drained backend have ended.
 - `outliers`, `failure_rate` and `latency_outliers` judge real traffic, and `ejection` decides for how long a backend
   gets no traffic. `trials` lets workers test it.
 - `silence` notices a backend that hangs, and `session_grace` decides when a failing one loses its sessions.

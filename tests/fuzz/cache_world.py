@@ -14,8 +14,8 @@ import pytest
 
 from balancer import clock
 from balancer.cache.store.memory import Memory
+from balancer.cache.store.open_store import OpenStore
 from balancer.config import model
-from balancer.daemon.cache.open_store import OpenStore
 from balancer.proxy.downstream.downstream import Downstream
 from balancer.proxy.upstream.connections.upstream import Upstream
 from tests.fuzz.in_memory import InMemoryLoop, Proxy, awaits_request, end_wire, wire_of

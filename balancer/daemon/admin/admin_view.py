@@ -65,7 +65,6 @@ from balancer.daemon.admin.cache_view import CacheView
 from balancer.daemon.admin.fingerprint_view import FingerprintView
 from balancer.daemon.admin.operator import Operator
 from balancer.daemon.admin.problem_view import ProblemView
-from balancer.daemon.admin.process_usage import ProcessUsage
 from balancer.daemon.admin.suspects import Suspects
 from balancer.daemon.health.standings import Standings
 from balancer.daemon.part import Finder, Precondition
@@ -76,6 +75,7 @@ from balancer.protocols.http2 import session as http2
 from balancer.proxy.upstream.backend_kinds import KindCell
 from balancer.telemetry import metrics, standard_streams
 from balancer.telemetry.aggregate import SUPERVISOR, Aggregate
+from balancer.telemetry.process_usage import ProcessUsage
 from balancer.telemetry.recent_events import RECENT
 from balancer.telemetry.registry import Sample
 from balancer.transport.scheduling.containment import (

@@ -25,13 +25,13 @@ from balancer.admin.changes import (
 )
 from balancer.admin.decisions import change_in_words
 from balancer.admin.overrides import Override
+from balancer.admin.removed_backends import RemovedBackends
 from balancer.admin.status import Condition
 from balancer.clock import monotonic, wall
 from balancer.config.diff import slow_start_of
 from balancer.config.model import Backend
 from balancer.config.model.tokens import is_loopback
 from balancer.config.schema.scalars import shown
-from balancer.daemon.admin.removed_backends import RemovedBackends
 from balancer.daemon.handover.orphan_work import orphan_notes
 from balancer.daemon.handover.upgrade import UpgradeFailedError
 from balancer.daemon.health.standings import Standings

@@ -13,8 +13,8 @@ from balancer.cache.rules.fingerprint import fingerprint_of, fingerprints
 from balancer.cache.rules.urls import forms_of, normal
 from balancer.cache.store.memory import Memory
 from balancer.cache.store.messages import FORMAT
+from balancer.cache.store.open_store import OpenStore
 from balancer.config import model
-from balancer.daemon.cache.open_store import OpenStore
 from balancer.daemon.messages.takeover import CacheIndex, CacheMemory
 from balancer.daemon.messages.worker import UseCache
 from balancer.daemon.processes.worker_process import WorkerProcess

@@ -18,8 +18,8 @@ from typing import Any, Final, NamedTuple
 
 from balancer.clock import monotonic
 from balancer.config.model import HealthCheck
-from balancer.daemon.health.quick_checks import QuickChecks
 from balancer.health.checks import HealthTracker
+from balancer.health.quick_checks import QuickChecks
 from balancer.transport.probes.probe import ProbeResult, Target, Tls, probe
 
 AT_ONCE: Final = 1000

@@ -20,16 +20,16 @@ from zlib import crc32
 import msgspec
 
 from balancer.admin.changes import UnknownBackendError
+from balancer.admin.fault_records import FaultRecords
 from balancer.admin.status import Faults, LastCheck, address_text
 from balancer.clock import wall
 from balancer.config.model import Config, Pool, ResolvedBackend
 from balancer.config.model.pool_table import by_pool
 from balancer.config.renames import Inventory, find_renames
-from balancer.daemon.health.fault_records import FaultRecords
-from balancer.daemon.health.kept_sessions import KeptSessions
 from balancer.daemon.messages.takeover import KnownBackend
 from balancer.daemon.messages.worker import BackendStates, Outcomes, Results
 from balancer.health.checks import HealthTracker
+from balancer.health.kept_sessions import KeptSessions
 from balancer.health.known_backend import Address, BackendFacts, EventKind, HealthEvent, History, State
 from balancer.health.pool_standings import PoolStandings
 from balancer.health.recent_failures import ANY_URL

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from functools import partial
 from random import Random
 
-from balancer.daemon.cache.open_store import TICK
+from balancer.cache.store.open_store import TICK
 from tests.fuzz.drafts import one
 from tests.fuzz.versions.backends import BackendConnection, Visit
 from tests.fuzz.versions.clients import Call, Client, Http1Client, Http2Client

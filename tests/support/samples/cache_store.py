@@ -7,9 +7,9 @@ from typing import Any
 from balancer.cache.store.entry import Entry
 from balancer.cache.store.fill import Fill
 from balancer.cache.store.memory import Memory
+from balancer.cache.store.open_store import OpenStore
 from balancer.cache.store.store import Store
 from balancer.config import model
-from balancer.daemon.cache.open_store import OpenStore
 
 MIB = 1024 * 1024
 DEADLINE = 20.0

@@ -8,11 +8,11 @@ from random import Random
 from typing import Any, cast
 
 from balancer.admin.changes import Outcome, ReloadResult
+from balancer.admin.removed_backends import RemovedBackends
 from balancer.admin.tokens import Tokens
 from balancer.config import model
 from balancer.config.renames import Place
 from balancer.daemon.admin.operator import Operator
-from balancer.daemon.admin.removed_backends import RemovedBackends
 from balancer.daemon.handover.upgrade import UpgradeFailedError
 from balancer.daemon.health.standings import Standings
 from balancer.daemon.messages.worker import BackendStates

@@ -15,12 +15,12 @@ from balancer.cache.store.fill import Fill
 from balancer.cache.store.index import Index
 from balancer.cache.store.memory import Memory
 from balancer.cache.store.messages import ARRIVING, COMPLETE, Ask, Found, Granted, Wrote
+from balancer.cache.store.open_store import OpenStore
 from balancer.cache.store.record import OVERHEAD
 from balancer.cache.store.space import Space
 from balancer.cache.store.store import Store
 from balancer.clock import monotonic
 from balancer.config import model
-from balancer.daemon.cache.open_store import OpenStore
 from tests.support.running.polling import until
 from tests.support.running.tiers import others_in_full
 from tests.support.samples.cache_store import MIB, Client, connect, has, put, settled, start

@@ -7,13 +7,13 @@ from typing import cast
 
 import pytest
 
+from balancer.admin.removed_backends import RemovedBackends
 from balancer.admin.status import TABLES_MAX
 from balancer.config.model import Backend, Config, HealthCheck, Http2, Listener, Pool, ResolvedBackend
 from balancer.config.model.tcp import Tcp
 from balancer.daemon.acme.automatic_certificates import AutomaticCertificates
 from balancer.daemon.admin.admin_view import GAUGES_PER_TURN, AdminView
 from balancer.daemon.admin.operator import Operator
-from balancer.daemon.admin.removed_backends import RemovedBackends
 from balancer.daemon.cache.shared_cache import SharedCache
 from balancer.daemon.health.standings import Standings
 from balancer.daemon.messages.worker import BackendStates, Restrict

@@ -48,13 +48,13 @@ from balancer.daemon.sources.names.backend_names import BackendNames
 from balancer.daemon.sources.source import SourceContext
 from balancer.daemon.workers.listening_sockets import ListeningSockets, Rebinding
 from balancer.daemon.workers.retiring_slots import RetiringSlots
-from balancer.daemon.workers.shared_lock import SharedLock
 from balancer.daemon.workers.shared_memory import SharedMemory
 from balancer.daemon.workers.shared_memory_slots import RESERVED, SharedMemorySlots
 from balancer.daemon.workers.worker_slots import Workers
 from balancer.fleet.decisions.record import DecisionRecord
 from balancer.fleet.saved.session_secret import SessionSecret
 from balancer.telemetry.aggregate import Aggregate
+from balancer.transport.scheduling.shared_lock import SharedLock
 from balancer.transport.sockets.listening import BindError
 from tests.support.daemons.saved_files import loaded
 from tests.support.network.name_server import Resolver

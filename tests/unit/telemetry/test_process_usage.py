@@ -4,9 +4,9 @@ import os
 import subprocess
 import sys
 
-from balancer.daemon.admin.process_usage import ProcessUsage
 from balancer.telemetry.aggregate import Aggregate
 from balancer.telemetry.metrics import WORKER_CPU, WORKER_RESIDENT
+from balancer.telemetry.process_usage import ProcessUsage
 
 WORKER = ("0",)
 

@@ -2,7 +2,7 @@
 
 import asyncio
 
-from balancer.daemon.workers.shared_lock import SharedLock
+from balancer.transport.scheduling.shared_lock import SharedLock
 
 
 def test_an_exclusive_task_waits_for_all_shared_tasks() -> None:

@@ -9,8 +9,8 @@ from collections import deque
 from collections.abc import Callable
 from math import exp, log
 
+from balancer.admin.latest_results import LatestResults
 from balancer.admin.status import NO_FAULTS, OUTAGES_WITHIN, Faults
-from balancer.daemon.health.latest_results import LatestResults
 from balancer.health.known_backend import EventKind, HealthEvent
 from balancer.health.latency_outliers import INSTANT, AnswerTimes
 

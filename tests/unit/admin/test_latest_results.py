@@ -4,7 +4,7 @@ from itertools import permutations
 
 import pytest
 
-from balancer.daemon.health.latest_results import USUAL_IN_A_ROW, LatestResults
+from balancer.admin.latest_results import USUAL_IN_A_ROW, LatestResults
 from balancer.health.streak import NO_STREAK, TIMES_MAX, Streak, one_failure
 
 

@@ -2,8 +2,8 @@
 
 from math import log
 
+from balancer.admin.fault_records import FRESH, LONGEST_LASTS, STABLE_AFTER, FaultRecords
 from balancer.admin.status import NO_FAULTS
-from balancer.daemon.health.fault_records import FRESH, LONGEST_LASTS, STABLE_AFTER, FaultRecords
 from balancer.health.known_backend import EventKind, HealthEvent
 from balancer.health.latency_outliers import NO_TIMES, AnswerTimes
 from balancer.health.streak import NO_STREAK, one_failure
