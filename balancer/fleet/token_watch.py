@@ -10,6 +10,7 @@ from typing import Final
 from balancer.admin.problems.kinds import FILE_NEEDS_CARE, Problem
 from balancer.admin.tokens import Tokens
 from balancer.credentials.cluster_token import ClusterToken, Purpose, TokenError, read_token
+from balancer.disk.file_watch import FileWatch
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 from balancer.transport.scheduling.ticks import sleep_about
@@ -39,8 +40,9 @@ class TokenWatch:
         self.listeners: list[Callable[[], None]] = []
         self._preferred: str | None = ""  # None while a balancer has no token
         self._signing_keys: tuple[str, ...] = ()
-        self._last = None if path is None else self._read(path)
-        self._use(self._last)
+        first = None if path is None else self._read(path)
+        self._watch = FileWatch(first, was_read=True)
+        self._use(first)
 
     def prefer(self, fingerprint: str | None) -> None:
         """Choose the token that signs and encrypts. None lets `admin.token_file` sign, if there is one."""
@@ -65,9 +67,8 @@ class TokenWatch:
         while self.path is not None:
             await sleep_about(EVERY)
             found = await asyncio.to_thread(self._read, self.path)
-            if found == self._last:  # otherwise its writer may still be at work
+            if self._watch.take_change(found):
                 self._use(found)
-            self._last = found
 
     def _use(self, found: ClusterToken | str | None) -> None:
         if isinstance(found, str):

@@ -102,7 +102,7 @@ def test_only_a_server_without_responses_gets_quick_checks_and_only_from_one_poo
     assert virtual.metric("balancer_backend_up") == 10
 
 
-@pytest.mark.parametrize("limit", ["health.checks.QUICK_MAX", "daemon.health.quick_checks.SERVERS_MAX"])
+@pytest.mark.parametrize("limit", ["health.checks.QUICK_MAX", "health.quick_checks.SERVERS_MAX"])
 def test_quick_checks_are_bounded(virtual: VirtualDaemon, monkeypatch: pytest.MonkeyPatch, limit: str) -> None:
     monkeypatch.setattr(f"balancer.{limit}", 0)
     checked(virtual, 1).backends[0].crash()
