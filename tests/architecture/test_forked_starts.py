@@ -12,7 +12,8 @@ import pytest
 
 from tests.support.cluster.three_balancers import PATIENCE, configuration, members_of, put
 from tests.support.daemons.daemon import Daemon, wait_until
-from tests.support.forking.linux import can_fork_sibling
+from tests.support.daemons.upgrades import upgrade
+from tests.support.forking.linux import COMMAND_LINE_MAX, can_fork_sibling
 from tests.support.forking.plugin import REAL
 from tests.support.forking.starts import PROJECT, Zygotes
 from tests.support.network.ports import free_ports
@@ -42,6 +43,15 @@ def test_a_fork_inherits_the_same_as_a_new_process(zygotes: Zygotes, options: di
     assert forked["inherited"] == real["inherited"]
 
 
+def test_a_fork_gets_the_passed_descriptors(zygotes: Zygotes) -> None:
+    with open(os.devnull, "rb") as first, open(os.devnull, "rb") as second:
+        passed = [first.fileno(), second.fileno()]
+        with zygotes.forking():
+            forked = report(pass_fds=passed)
+        assert forked["is_fork"]
+        assert forked["inherited"] == report(pass_fds=passed)["inherited"]
+
+
 def test_each_fork_has_its_own_random_numbers(zygotes: Zygotes) -> None:
     with zygotes.forking():
         assert report()["random"] != report()["random"]
@@ -67,7 +77,7 @@ def test_a_signal_ends_a_fork(zygotes: Zygotes) -> None:
         {"environ": {"BALANCER_NO_SOCKET_LAYER": "x"}},
         {"environ": {"PYTHONPATH": "/x"}},
         {"umask": 0},
-        {"pass_fds": [2]},
+        {"process_group": 0},
     ],
     ids=str,
 )
@@ -85,13 +95,15 @@ def test_a_start_is_real_after_the_test_has_changed_its_own_process(zygotes: Zyg
             os.umask(before)
 
 
-def test_a_daemon_and_its_member_are_forks_and_their_restart_is_real(zygotes: Zygotes, tmp_path: Path) -> None:
+def test_a_daemon_its_members_and_its_successor_are_forks(zygotes: Zygotes, tmp_path: Path) -> None:
     peer, client = free_ports(2)
     with zygotes.forking():
-        for expected in (True, False):
+        for _ in ("first start", "restart"):
             with Daemon(configuration("n1", {"n1": peer}, client, tmp_path / "data"), tmp_path) as daemon:
                 assert wait_until(lambda: put(client), PATIENCE)
-                assert [is_fork(pid) for pid in (daemon.process.pid, *members_of(daemon))] == [expected, expected]
+                assert [is_fork(pid) for pid in (daemon.process.pid, *members_of(daemon))] == [True, True]
+                assert upgrade(daemon)[0] == 200
+                assert len(Path(f"/proc/{daemon.pid}/cmdline").read_bytes()) > COMMAND_LINE_MAX
                 assert daemon.stop() == 0
 
 

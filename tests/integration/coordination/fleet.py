@@ -22,7 +22,7 @@ from tests.support.clients.steady_load import Failure, SteadyLoad
 from tests.support.cluster.three_balancers import NAMES, PATIENCE, Daemons
 from tests.support.daemons.daemon import Daemon
 from tests.support.daemons.scripted import Origin, ok
-from tests.support.daemons.usual_site import ENVIRON, USER, unprivileged_python
+from tests.support.daemons.usual_site import USER, environ_for, unprivileged_python
 
 SITE = """\
 listeners:
@@ -117,7 +117,7 @@ class Fleet(Daemons):
         self.daemons[name] = Daemon(
             own,
             home,
-            environ=ENVIRON | {"ADDRESS": self.hosts[name]},
+            environ=environ_for(self._python) | {"ADDRESS": self.hosts[name]},
             current_folder=home,
             launcher=self.network.command(name),
             program=(self._python or sys.executable, "-m", "balancer"),

@@ -136,7 +136,7 @@ class Machine:
             await asyncio.gather(_copy(reader, inner_writer), _copy(inner_reader, writer))
 
     def _line(self, *words: str) -> list[str]:
-        return self._inside(str(Path(sys.executable).with_name("balancer")), *words)
+        return self._inside(sys.executable, "-m", "balancer", *words)
 
     def _inside(self, *line: str) -> list[str]:
         return [*self._network.command(self.name), "sh", "-c", _MOUNTS, str(self._folder), *line]

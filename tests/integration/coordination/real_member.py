@@ -13,7 +13,12 @@ import sys
 
 import msgspec
 
-from balancer.cluster.storage import wal_segment
+from balancer.cluster.member import driver, member
+from balancer.daemon.member_process import member_main
+from balancer.daemon.member_process.member_messages import MemberStart
+from balancer.transport.sockets.listening import bind_sockets
+from tests.support.cluster.admin_token import known_admin_token
+from tests.support.cluster.small_segments import use_small_segments
 
 _PR_SET_PDEATHSIG = 1
 
@@ -21,14 +26,7 @@ _PR_SET_PDEATHSIG = 1
 def main() -> None:
     """Run the member process."""
     ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)  # this also ends a process that is stopped
-    wal_segment.SEGMENT_BYTES = int(sys.argv[2])  # before other modules import this value
-
-    from balancer.cluster.member import driver, member
-    from balancer.daemon.member_process import member_main
-    from balancer.fleet.member.messages import MemberStart
-    from balancer.transport.sockets.listening import bind_sockets
-    from tests.support.cluster.admin_token import known_admin_token
-
+    use_small_segments(int(sys.argv[2]))
     driver.SNAPSHOT_EVERY = int(sys.argv[3])
     member.AdminToken = known_admin_token
     orders = msgspec.json.decode(sys.argv[1], type=MemberStart)

@@ -133,6 +133,7 @@ def test_the_usual_site_serves_through_a_kill_and_a_freeze_as_pid_1() -> None:
         assert daemon.process.wait(PATIENCE) == 0
 
 
+@pytest.mark.real_starts
 def test_the_replacement_gets_the_sockets_of_the_last_upgrade_and_reload(tmp_path: Path) -> None:
     removed, added = free_ports(2)
     path = tmp_path / "web.sock"

@@ -59,17 +59,15 @@ class Site:
             "pools": {"web": {"sticky": "cookie", "strategy": "weighted", "backends": [self.old]}},
         }
         self._stack = stack
-        self._environ = self.installation.environ | {
-            "STATE_DIRECTORY": f"{folder}/state",
-            "XDG_RUNTIME_DIR": str(folder),
-        }
+        self._environ = {"STATE_DIRECTORY": f"{folder}/state", "XDG_RUNTIME_DIR": str(folder)}
         self.runtime = runtime_dir.default_path(f"{folder}/balancer.yaml", self._environ, folder.stat().st_uid)
         stack.callback(shutil.rmtree, self.runtime, ignore_errors=True)
 
     def start(self, folder: Path | None = None) -> None:
         folder = folder or self.folder
         folder.mkdir(exist_ok=True)
-        daemon = DefaultFolders(self.file, folder, environ=self._environ, current_folder=self.folder, ready_within=SOON)
+        environ = self._environ | (self.installation.environ if self.installation.package.exists() else {})
+        daemon = DefaultFolders(self.file, folder, environ=environ, current_folder=self.folder, ready_within=SOON)
         self.daemon = self._stack.enter_context(daemon)
 
     def change_all(self) -> None:
@@ -138,9 +136,7 @@ def site(tmp_path: Path) -> Iterator[Site]:
 @pytest.fixture
 def stopped_site(tmp_path: Path) -> Iterator[Site]:
     with ExitStack() as stack:
-        site = Site(tmp_path, FROZEN_SERVERS, stack)
-        site.installation.put("2.0")
-        yield site
+        yield Site(tmp_path, FROZEN_SERVERS, stack)
 
 
 def test_a_failed_upgrade_changes_nothing_and_the_next_one_takes_all_over(site: Site) -> None:

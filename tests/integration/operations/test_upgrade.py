@@ -86,6 +86,7 @@ def run_under_load(daemon: Daemon, clients: Clients, upgrades: int, answers: int
     return long
 
 
+@pytest.mark.real_starts
 def test_clients_of_every_kind_do_not_notice_an_upgrade(tmp_path: Path, origins: list[int], ws_origin: int) -> None:
     clients = Clients(sockets=4, uploads=1, downloads=2, keepalive=4)
     with Daemon(configuration(origins, ws_origin), tmp_path) as daemon:
@@ -422,6 +423,7 @@ def test_an_old_supervisor_that_lags_behind_a_restart_finishes_its_requests(tmp_
 
 @pytest.mark.ci
 @pytest.mark.parametrize("number", [signal.SIGPWR, signal.SIGTERM], ids=["restart", "stop"])
+@pytest.mark.real_starts  # a fork could be ready before the pause
 def test_a_keeper_that_lags_behind_an_upgrade_does_not_kill_the_new_version(
     tmp_path: Path, origins: list[int], number: signal.Signals
 ) -> None:

@@ -39,6 +39,7 @@ STORES = [
     for engine, folder in (("raft", release), ("paxos", release / "paxos"))
     if folder.is_dir()
 ]
+ZEROS = bytes(64 * 1024)
 BLOCK_AND_MAINTENANCE_END = 1830883825  # 2028-01-07, as stored in `site.tar.xz`
 
 
@@ -188,9 +189,19 @@ def test_a_new_release_keeps_the_site_of_a_cluster_with_a_token(site: Path, proj
 
 
 def unpack_store(folder: Path, target: Path) -> None:
+    """The logs are mostly zeros, which stay holes. Writing them would take longer than the rest of a test."""
     with tarfile.open(folder / "store.tar.xz") as archive:
-        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # the Python of Debian 12 has none
-        archive.extractall(target)
+        for entry in archive:
+            if not entry.name.endswith(".log"):
+                archive.extract(entry, target, filter="data")
+                continue
+            with archive.extractfile(entry) as log, (target / entry.name).open("wb") as copy:
+                while part := log.read(len(ZEROS)):
+                    if part == ZEROS:
+                        copy.seek(len(part), os.SEEK_CUR)
+                    else:
+                        copy.write(part)
+                copy.truncate()
 
 
 def check_nodes(address: str, expected: dict[str, list[Any]]) -> None:

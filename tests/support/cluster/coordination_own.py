@@ -20,6 +20,7 @@ from balancer.config.model import Bind, ZooKeeper
 from balancer.daemon.processes.process_setup import collect_in_short_steps, settle_memory
 from tests.support.cluster.admin_token import ADMIN_DIGEST, NoTokenNeeded
 from tests.support.cluster.engines import chosen_engine
+from tests.support.cluster.small_segments import use_small_segments
 from tests.support.daemons.pausing import pause, resume
 from tests.support.network.ports import free_ports
 
@@ -168,6 +169,7 @@ async def _member(number: int, url: str, peers: list[str]) -> int:
         election=float(os.environ["MEMBER_ELECTION"]),
         zookeeper=zookeeper,
     )
+    use_small_segments()
     running = RunningMember(settings, listening(peers[number]), listening(url.removeprefix("http://")), sock)
     running.admin_token.digest = ADMIN_DIGEST
     if "MEMBER_LIKE_ETCD" in os.environ:

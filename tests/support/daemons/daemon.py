@@ -93,12 +93,12 @@ class Daemon:
 
     def write(self, configuration: Mapping[str, Any] | str) -> None:
         """Write the file, with the defaults of the constructor. With `runtime_dir` None, it has no such key."""
-        text = configuration if isinstance(configuration, str) else yaml.safe_dump(dict(configuration), sort_keys=False)
+        text = configuration if isinstance(configuration, str) else as_yaml(configuration)
         self.config_path.write_text(self.with_defaults(text).replace("\nruntime_dir: null\n", "\n"))
 
     def with_defaults(self, text: str) -> str:
         """The text of a configuration file with the defaults of the constructor."""
-        given = yaml.safe_load(text)
+        given = yaml.load(text, yaml.CSafeLoader)
         given = given if isinstance(given, dict) else {}
         defaults = {
             "runtime_dir": str(self.runtime_dir),
@@ -270,6 +270,10 @@ class Daemon:
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:
         self.kill()
+
+
+def as_yaml(configuration: Mapping[str, Any]) -> str:
+    return yaml.dump(dict(configuration), Dumper=yaml.CSafeDumper, sort_keys=False)
 
 
 def wait_until(condition: Callable[[], object], seconds: float) -> bool:

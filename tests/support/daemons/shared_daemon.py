@@ -9,9 +9,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-import yaml
-
-from tests.support.daemons.daemon import Daemon, wait_until
+from tests.support.daemons.daemon import Daemon, as_yaml, wait_until
 from tests.support.daemons.queries import PATIENCE, get
 from tests.support.daemons.reloads import by_request
 
@@ -74,7 +72,7 @@ def _reloaded(daemon: Daemon, configuration: Mapping[str, Any]) -> bool:
 
 def _accepted(daemon: Daemon, configuration: Mapping[str, Any]) -> bool:
     new = daemon.config_path.with_suffix(".new")
-    new.write_text(daemon.with_defaults(yaml.safe_dump(dict(configuration), sort_keys=False)))
+    new.write_text(daemon.with_defaults(as_yaml(configuration)))
     new.replace(daemon.config_path)
     daemon.forget()
     if not by_request(daemon, "?discard_live=1").ok:

@@ -48,7 +48,7 @@ class Systemd:
                 configuration,
                 folder,
                 environ={"NOTIFY_SOCKET": str(self._address), "FDSTORE": "100"},
-                launcher=[sys.executable, "-c", _LAUNCHER, ",".join(map(str, passed))],
+                launcher=[sys.executable, "-c", _LAUNCHER, ",".join(map(str, passed))] if passed else [],
                 descriptors=passed,
             )
         finally:

@@ -12,6 +12,7 @@ import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
+from functools import cache
 from pathlib import Path
 from pwd import getpwnam
 from random import Random
@@ -105,7 +106,7 @@ def usual_site(
             if edit is not None:
                 edit(settings)
             program = (str(installed),) if installed else (python or sys.executable, "-m", "balancer")
-            environ = {"PYTHONPATH": ""} if installed else ENVIRON
+            environ = {"PYTHONPATH": ""} if installed else environ_for(python)
             with Daemon(settings, folder, program=program, environ=environ, launcher=launcher) as daemon:
                 yield UsualSite(daemon)
 
@@ -178,6 +179,12 @@ def running_backends(folder: Path) -> Iterator[list[int]]:
             nginx.kill()
 
 
+def environ_for(python: str | None) -> dict[str, str]:
+    """What a Python needs to find the package. Ours needs nothing, so that its starts can be forks."""
+    return {} if python in (None, sys.executable) else ENVIRON
+
+
+@cache
 def unprivileged_python() -> str | None:
     """A Python with which `nobody` can run the package, if we are root. Ours may be installed below /root."""
     if os.geteuid() != 0:

@@ -1,6 +1,7 @@
-"""Decides which test files get forks in place of real starts."""
+"""Decides which tests get forks in place of real starts."""
 
 from collections.abc import Iterator
+from contextlib import nullcontext
 
 import pytest
 
@@ -15,7 +16,6 @@ REAL = (
     "operations/test_fork_server.py",
     "operations/test_generated_token.py",
     "operations/test_local_commands.py",
-    "operations/test_lost_supervisor.py",
     "operations/test_other_user.py",
     "operations/test_processes.py",
     "operations/test_start.py",
@@ -23,10 +23,8 @@ REAL = (
     "operations/test_systemd.py",
     # upgrades and releases
     "coordination/test_cluster_upgrade.py",
-    "http2/test_http2_programs.py",
-    "http3/test_http3_changes.py",
     "operations/test_replaced_package.py",
-    "operations/test_upgrade",
+    "operations/test_upgrade_from_releases.py",
     "releases/test_python_builds.py",
     "releases/test_readme.py",
     "releases/test_socket_layer_fallback.py",
@@ -45,7 +43,7 @@ REAL = (
     # daemons that must agree although their seeds of `hash` differ
     "balancing/test_sticky_clients.py",
 )
-"""How the exceptions in tests/integration begin."""
+"""How the exceptions in tests/integration begin. Single tests have the mark `real_starts`."""
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -57,6 +55,12 @@ def zygotes() -> Iterator[Zygotes]:
     made = Zygotes()
     yield made
     made.close()
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_call(item: pytest.Item) -> Iterator[None]:
+    with Zygotes.real_starts() if item.get_closest_marker("real_starts") else nullcontext():
+        return (yield)
 
 
 @pytest.fixture(scope="module", autouse=True)

@@ -24,7 +24,10 @@ from tests.support.forking.linux import COMMAND_LINE_MAX, fits_command_line
 from tests.support.network.readable import is_readable
 
 PROJECT = Path(__file__).resolve().parents[3]
-TEST_PROGRAMS = ("tests.support.origins.", "tests.support.cluster.", "tests.support.forking.self_report")
+TEST_PROGRAMS = (
+    *("tests.support.origins.", "tests.support.cluster.", "tests.support.forking.self_report"),
+    "tests.integration.coordination.real_member",
+)
 """How the modules begin that may be forked, besides `balancer`."""
 
 _COMMANDS = commands.list_commands(click.Context(commands))
@@ -35,7 +38,10 @@ _READ_AT_START = (
 """How the variables begin that the interpreter, a library or an import reads."""
 _INHERITED_STATUS = ("Tgid", "Umask", "Uid", "Gid", "Groups", "NSpgid", "NSsid", "SigBlk", "SigIgn", "Cap", "Cpus")
 _STREAMS = ("stdin", "stdout", "stderr")
-_OFFERED = (*_STREAMS, "cwd", "env", "start_new_session", "bufsize", "text", "encoding", "errors")
+_OFFERED = (
+    *(*_STREAMS, "cwd", "env", "start_new_session", "pass_fds"),
+    *("bufsize", "text", "universal_newlines", "encoding", "errors"),
+)
 """The options of `Popen` that a fork can have."""
 
 _real_start: Callable[..., None] = subprocess.Popen.__init__
@@ -47,6 +53,8 @@ class Request(NamedTuple):
     folder: str
     environ: dict[str, str]
     new_session: bool
+    passed: list[int]
+    launcher: list[str]
 
     def encode(self) -> bytes:
         return json.dumps(self._asdict()).encode()
@@ -54,7 +62,11 @@ class Request(NamedTuple):
 
 def _request_of(words: object, options: Mapping[str, Any]) -> Request | None:
     """Return None if this call of `Popen` asks for something that a zygote does not offer."""
-    if not isinstance(words, list | tuple) or list(words[:2]) != [sys.executable, "-m"]:
+    if not isinstance(words, list | tuple) or sys.executable not in words:
+        return None
+    begin = words.index(sys.executable)
+    launcher, words = list(map(os.fsdecode, words[:begin])), list(map(os.fsdecode, words[begin:]))
+    if words[1:2] != ["-m"] or not _changes_only_namespaces(launcher):
         return None
     if any(value != _PARAMETERS[name].default for name, value in options.items() if name not in _OFFERED):
         return None
@@ -62,11 +74,38 @@ def _request_of(words: object, options: Mapping[str, Any]) -> Request | None:
         return None
     environ = os.environ if options.get("env") is None else options["env"]
     return Request(
-        words=list(map(os.fsdecode, words)),
+        words=words,
         folder=os.path.realpath(options.get("cwd") or "."),
         environ={os.fsdecode(name): os.fsdecode(value) for name, value in environ.items()},
         new_session=options.get("start_new_session", False),
+        passed=sorted({*options.get("pass_fds", ())} - {0, 1, 2}),
+        launcher=launcher,
     )
+
+
+def _changes_only_namespaces(launcher: list[str]) -> bool:
+    match launcher:
+        case [] | [_, "netns", "exec", _]:
+            return True
+        case [_, "netns", "exec", _, "sh", "-c", script, _]:
+            *mounts, last = script.split(" && ")
+            return last == 'exec "$@"' and all(command.startswith("mount ") for command in mounts)
+    return False
+
+
+@contextmanager
+def _namespaces_of(launcher: list[str]) -> Iterator[list[int]]:
+    """Yield the descriptors of the network and the mounts that a program behind `launcher` would get."""
+    with ExitStack() as opened:
+        files = []
+        if launcher:
+            with subprocess.Popen([*launcher, "cat"], stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0) as cat:
+                assert cat.stdin is not None
+                assert cat.stdout is not None
+                cat.stdin.write(b".")
+                assert cat.stdout.read(1), f"{launcher} has failed"
+                files = [opened.enter_context(open(f"/proc/{cat.pid}/ns/{kind}", "rb")) for kind in ("net", "mnt")]
+        yield [file.fileno() for file in files]
 
 
 def _given_streams(options: Mapping[str, Any]) -> Iterator[int]:
@@ -111,11 +150,6 @@ def _program_of(request: Request) -> str | None:
     return None
 
 
-def _may_have_member(request: Request) -> bool:
-    file = Path(request.folder, request.words[-1])
-    return not file.is_file() or b"embedded" in file.read_bytes()
-
-
 def _inheritance(environ: Mapping[str, str]) -> object:
     """What a child of this thread would get at its start, and a fork gets from its zygote."""
     thread = Path("/proc/thread-self")
@@ -147,12 +181,12 @@ class Zygote:
         assert self._process.stdout is not None
         self.has_warned = is_readable(self._process.stdout, 0)
 
-    def fork(self, request: Request, streams: list[int]) -> int:
+    def fork(self, request: Request, descriptors: list[int]) -> int:
         """Return the pid of a new child of this process."""
         ours, theirs = socket.socketpair()
         with ours:
             with theirs:
-                socket.send_fds(self._requests, [request.encode()], [theirs.fileno(), *streams])
+                socket.send_fds(self._requests, [request.encode()], [theirs.fileno(), *descriptors])
             answer = ours.recv(zygote.MESSAGE_MAX)
         if not answer:
             raise RuntimeError(f"the fork of {request.words} has failed; --real-starts needs none")
@@ -187,8 +221,8 @@ class Zygotes:
             _real_start(popen, ["/bin/true"], **options)
             os.waitpid(popen.pid, 0)
             popen.args = args
-            with _streams_for_fork(popen, options) as streams:
-                popen.pid = found.fork(request, streams)
+            with _streams_for_fork(popen, options) as streams, _namespaces_of(request.launcher) as namespaces:
+                popen.pid = found.fork(request, [*streams, *request.passed, *namespaces])
 
         if self._usual != (present := _inheritance(os.environ)):
             self.close()
@@ -196,6 +230,14 @@ class Zygotes:
         self._daemons.clear()
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(subprocess.Popen, "__init__", start)
+            yield
+
+    @staticmethod
+    @contextmanager
+    def real_starts() -> Iterator[None]:
+        """For a part of `forking`."""
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(subprocess.Popen, "__init__", _real_start)
             yield
 
     def _zygote_for(self, request: Request) -> Zygote | None:
@@ -206,8 +248,6 @@ class Zygotes:
             return None
         with self._lock:
             restarts = self._count_restarts(request) if program == "balancer run" else 0
-            if restarts and _may_have_member(request):
-                return None  # such a restart relies on the time of the imports: its member starts meanwhile
             key = (program, restarts % 2)  # saved state must not depend on the seed of `hash`
             if key not in self._running:
                 self._running[key] = Zygote(program, request.environ)
