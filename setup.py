@@ -30,6 +30,8 @@ COMPILE = os.environ.get("BALANCER_COMPILE", "")
 """With "required", a part that cannot be compiled fails the build. With "no", the data path stays interpreted."""
 TRAINING = shlex.split(os.environ.get("BALANCER_TRAINING", ""))
 """The command for a profile-guided build. It gets a folder with the instrumented package, and must run a load on it."""
+OPTIMISATION = os.environ.get("BALANCER_OPTIMISATION", "2")
+"""gcc's level for the data path. With 0, it compiles in half the time, which suits tests but no measurement."""
 CORES = os.cpu_count()
 
 DATA_PATH = """
@@ -271,7 +273,7 @@ class BuildExtensions(build_ext):
             [*options, *data_path()],
             group_name=GROUP,
             multi_file=True,
-            opt_level="2",
+            opt_level=OPTIMISATION,
             debug_level="0",
             target_dir=str(sources),
         )

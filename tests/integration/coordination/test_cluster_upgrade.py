@@ -1,6 +1,7 @@
 """Upgrades of balancers with an embedded member: one member at a time, on the same data, while clients use them."""
 
 import json
+import os
 import shutil
 import socket
 from contextlib import ExitStack
@@ -13,6 +14,7 @@ from click.testing import CliRunner
 
 from balancer.cli.main import main
 from balancer.client.tls import Tls
+from balancer.python_process import URGENT
 from tests.integration.coordination.mixed_releases import SECRET, asked, certificates
 from tests.integration.coordination.steady_use import SteadyUse, longest_gap
 from tests.integration.coordination.test_shared_config import TOKEN, get
@@ -25,6 +27,9 @@ from tests.support.daemons.releases import BASELINE
 from tests.support.daemons.upgrades import upgrade
 from tests.support.network.ports import free_ports
 from tests.support.origins.echo_origin import running_origins
+
+# On a slow machine, three busy members would leave a new supervisor a few percent of a core, and it would start late.
+AS_URGENT_AS_MEMBERS = ["nice", f"--adjustment={URGENT}"] if os.geteuid() == 0 else []
 
 
 @pytest.mark.ci
@@ -161,7 +166,8 @@ class Released(Three):
         installed = self.installations[name] = Installation(folder / "site")
         installed.put_commit(BASELINE)
         environ = installed.environ | {"PORT": str(self.ports[name])}
-        self.daemons[name] = Daemon(self.configuration(name), folder, environ=environ, current_folder=folder)
+        options = {"environ": environ, "current_folder": folder, "launcher": AS_URGENT_AS_MEMBERS}
+        self.daemons[name] = Daemon(self.configuration(name), folder, **options)
         return self.daemons[name]
 
     def command(self, name: str, *words: str) -> str:
@@ -217,9 +223,9 @@ def test_a_rolling_upgrade_from_the_baseline_fails_no_request(tmp_path: Path) ->
     with running_origins(1) as (origin,), Released(tmp_path, origin) as three, ExitStack() as clients:
         assert three.serving(), three.said()
         urls = [f"http://127.0.0.1:{port}" for port in three.clients.values()]
-        use = clients.enter_context(SteadyUse(urls, "load", pause=0.2))
+        use = clients.enter_context(SteadyUse(urls, "load", pause=0.5))
         loads = [
-            clients.enter_context(SteadyLoad(daemon.address("web"), clients=2, target="/?size=100", pause=0.05, **kind))
+            clients.enter_context(SteadyLoad(daemon.address("web"), clients=1, target="/?size=100", pause=0.1, **kind))
             for daemon in three.daemons.values()
             for kind in ({"new": True}, {"sent": b"order"})
         ]

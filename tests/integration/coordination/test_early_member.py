@@ -9,7 +9,7 @@ import pytest
 
 from balancer.daemon.member_process.early_member import FILE
 from tests.support.cluster.three_balancers import PATIENCE, configuration, members_of, put, value_at
-from tests.support.daemons.daemon import Daemon, wait_until
+from tests.support.daemons.daemon import Daemon, is_alive, wait_until
 from tests.support.network.ports import free_ports
 
 
@@ -27,9 +27,10 @@ def saved(folder: Path) -> Path:
 
 
 def started_early(daemon: Daemon) -> bool:
-    """Whether the member has logged its first event before the supervisor did anything."""
-    assert wait_until(lambda: daemon.events("member.became_ready"), PATIENCE), daemon.stderr
-    return bool(daemon.events()[0]["process"] == "member")
+    """Whether the member is older than the fork server. The kernel lists children in the order of their starts."""
+    (member,) = members_of(daemon)
+    children = Path(f"/proc/{daemon.pid}/task/{daemon.pid}/children").read_text().split()
+    return children.index(str(member)) < children.index(str(daemon.fork_server))
 
 
 @pytest.mark.ci
@@ -37,13 +38,16 @@ def started_early(daemon: Daemon) -> bool:
 def test_after_a_restart_the_member_starts_first(tmp_path: Path, ending: signal.Signals) -> None:
     made = alone(tmp_path)
     with Daemon(made, tmp_path) as daemon:
-        assert not started_early(daemon)
         assert wait_until(lambda: put(client_of(made), "Zm9v"), PATIENCE), daemon.stderr
+        assert not started_early(daemon)
         assert wait_until(saved(tmp_path).exists, PATIENCE)
+        (member,) = members_of(daemon)
         daemon.stop(ending)
+    assert wait_until(lambda: not is_alive(member), PATIENCE)
     with Daemon(made, tmp_path) as daemon:
         daemon.forget()
-        assert value_at(client_of(made)) == "Zm9v"
+        assert wait_until(lambda: value_at(client_of(made)) == "Zm9v", PATIENCE), daemon.stderr
+        assert started_early(daemon)
         (member,) = members_of(daemon)
         assert daemon.stop() == 0
         assert not Path(f"/proc/{member}").exists()

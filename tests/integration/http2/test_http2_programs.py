@@ -150,7 +150,7 @@ def test_a_browser_notices_neither_reloads_nor_upgrades(tmp_path: Path, page: Pa
                 new["listeners"]["secure"]["forwarded"] = number % 2 == 0
                 ConfigFile(daemon).write(daemon.with_defaults(yaml.safe_dump(new)))
                 assert by_request(daemon).ok
-                assert upgrade(daemon)[0] == 200
+                assert upgrade(daemon)[0] == 200, daemon.stderr
             go_on()
             page.enough.set()
             shown = running.communicate(timeout=200)[0]

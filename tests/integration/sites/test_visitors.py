@@ -21,7 +21,7 @@ WORKER_BYTES = 128 * MIB
 CONNECTION_BYTES = 512 * 1024
 
 SILENT = {ZeroWindow: 480, UnreadSocket: 480, ZeroWindowHttp3: 40}
-FEWER_SILENT = SILENT | {ZeroWindowHttp3: 12}  # QUIC is slow in Python, and these still fill the budget of HTTP/3
+FEWER_SILENT = {ZeroWindow: 240, UnreadSocket: 240, ZeroWindowHttp3: 12}  # these still fill the budgets
 SILENT_REQUESTS = 100  # of each client
 # Files up to 1 MiB are read at once, and larger ones in parts. Neither size fits into the buffers of a socket.
 SILENT_SIZES = (1_000_000, 1_000_000, 1_000_000, 3_000_000)
@@ -36,6 +36,8 @@ class Crowd(NamedTuple):
 
 CROWDS = (Crowd("mobile", 100, 1.6 * MBIT, [150_000] * 10), Crowd("home", 20, 8 * MBIT, [600_000] * 12))
 VERSIONS_AND_SOURCES = list(product(VERSIONS, SOURCES))
+# QUIC is slow in Python, so in this mix only every ninth visitor has it.
+LITTLE_HTTP3 = VERSIONS_AND_SOURCES + 3 * [pair for pair in VERSIONS_AND_SOURCES if pair[0] != "http3"]
 SMALL_CROWDS = [crowd._replace(visitors=len(VERSIONS_AND_SOURCES)) for crowd in CROWDS]
 
 
@@ -80,8 +82,11 @@ def assert_all_served(site: UsualSite, visitors: Sequence[Visitor]) -> None:
     assert site.daemon.events("listener.flood_stopped") == []
 
 
-def test_visitors_lose_nothing(site: UsualSite) -> None:
-    assert_all_served(site, visitors_of(site, CROWDS, VERSIONS_AND_SOURCES))
+@pytest.mark.parametrize(
+    "mix", [LITTLE_HTTP3, pytest.param(VERSIONS_AND_SOURCES, marks=pytest.mark.full)], ids=["small", "full"]
+)
+def test_visitors_lose_nothing(site: UsualSite, mix: Sequence[tuple[str, str]]) -> None:
+    assert_all_served(site, visitors_of(site, CROWDS, mix))
     assert any(line.get("cache") == "hit" for line in site.log())
 
 

@@ -4,6 +4,7 @@ Each search begins with a seed that finds the bug. A change of the members' code
 seeds follow.
 """
 
+import warnings
 from collections.abc import Callable
 from typing import NamedTuple
 
@@ -90,4 +91,7 @@ def failure(seed: int, engine: EngineName) -> str:
 def test_the_histories_find_a_planted_bug(monkeypatch: pytest.MonkeyPatch, bug: Bug, engine: EngineName) -> None:
     bug.plant(monkeypatch)
     first = bug.first[engine]
-    assert any(bug.words in failure(seed, engine) for seed in range(first, first + MOST))
+    found = next((seed for seed in range(first, first + MOST) if bug.words in failure(seed, engine)), None)
+    assert found is not None
+    if found > first + 10:
+        warnings.warn(f"this search is slow: let {bug.plant.__name__} begin with {found} for {engine}", stacklevel=1)

@@ -18,6 +18,7 @@ from balancer.cluster.api.zookeeper import port as zookeeper_port
 from balancer.cluster.member.member import MemberSettings, RunningMember
 from balancer.config.model import Bind, ZooKeeper
 from balancer.daemon.processes.process_setup import collect_in_short_steps, settle_memory
+from balancer.python_process import run_urgently
 from tests.support.cluster.admin_token import ADMIN_DIGEST, NoTokenNeeded
 from tests.support.cluster.engines import chosen_engine
 from tests.support.cluster.small_segments import use_small_segments
@@ -169,6 +170,7 @@ async def _member(number: int, url: str, peers: list[str]) -> int:
         election=float(os.environ["MEMBER_ELECTION"]),
         zookeeper=zookeeper,
     )
+    run_urgently()  # as in a daemon
     use_small_segments()
     running = RunningMember(settings, listening(peers[number]), listening(url.removeprefix("http://")), sock)
     running.admin_token.digest = ADMIN_DIGEST

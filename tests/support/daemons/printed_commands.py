@@ -38,13 +38,14 @@ class Shell:
 
     def expect(self, command: str, shown: str = "", *, patience: float = PATIENCE) -> None:
         pattern = re.compile(".*".join(map(re.escape, re.split(r"\s*\.\.\.\s*", shown.strip()))), re.DOTALL)
-        deadline = time.monotonic() + patience
+        deadline, pause = time.monotonic() + patience, 0.3
         while True:
             status, output = self.run(command)
             if pattern.fullmatch(output.strip()) if shown else status == 0 or "; wait" in command:
                 return
             assert time.monotonic() < deadline, f"$ {command}\nexit status {status}:\n{output}\nshown:\n{shown}"
-            time.sleep(0.2)
+            time.sleep(pause)
+            pause = min(2 * pause, 2.0)  # each try may start Python
 
     def follow(self, page: Path, *, patience: float = PATIENCE) -> int:
         """Return the number of commands that were run."""

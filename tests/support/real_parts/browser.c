@@ -1,7 +1,8 @@
-/* Preloaded into Chromium. Refuses subscriptions to changes of interfaces and addresses; see browser.py. */
+/* Preloaded into Chromium. Refuses subscriptions to changes of the network, and a high priority; see browser.py. */
 #define _GNU_SOURCE
 #include <errno.h>
 #include <linux/netlink.h>
+#include <sys/resource.h>
 #include <sys/socket.h>
 #include <sys/syscall.h>
 #include <unistd.h>
@@ -10,6 +11,14 @@ static int is_routing_socket(int descriptor) {
     int protocol;
     socklen_t size = sizeof protocol;
     return getsockopt(descriptor, SOL_SOCKET, SO_PROTOCOL, &protocol, &size) == 0 && protocol == NETLINK_ROUTE;
+}
+
+int setpriority(__priority_which_t kind, id_t id, int nice) {
+    if (nice < 0) {
+        errno = EACCES;
+        return -1;
+    }
+    return syscall(SYS_setpriority, kind, id, nice);
 }
 
 int bind(int descriptor, const struct sockaddr *address, socklen_t size) {

@@ -3,6 +3,8 @@
 Chromium hears of changed interfaces and addresses through a netlink socket. It then aborts requests with
 ERR_NETWORK_CHANGED, also on loopback. Other tests cause such changes, so browser.c refuses the subscription. Chromium
 then assumes that it is always online (net/base/address_tracker_linux.cc).
+
+As root, Chromium would also raise the priority of its threads, which on a slow machine starve the daemon under test.
 """
 
 import os

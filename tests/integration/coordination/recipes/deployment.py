@@ -77,9 +77,10 @@ class Deployment:
         return (self.folder / f"{name}.log").read_text()
 
     def serve(self, name: str, command: str) -> None:
+        """No server gets a session of its own. Each would have the CPU share of a whole test, members included."""
         with (self.folder / f"{name}.log").open("wb") as log:
             server = subprocess.Popen(
-                command.split(), cwd=self.folder, env=self._environ, stdout=log, stderr=log, start_new_session=True
+                command.split(), cwd=self.folder, env=self._environ, stdout=log, stderr=log, process_group=0
             )
         self._stack.callback(server.wait)
         self._stack.callback(_kill_group, server.pid)
@@ -87,7 +88,7 @@ class Deployment:
 
     def _visit(self, name: str, port: int) -> None:
         with httpx.Client(timeout=PATIENCE, headers={"Connection": "close"}) as browser:
-            while not self._stopping.wait(0.1):
+            while not self._stopping.wait(0.5):
                 try:
                     response = browser.post(f"http://127.0.0.1:{port}/1")
                 except httpx.TransportError:  # the server still starts, or the worker was killed

@@ -14,7 +14,7 @@ def repeat(work: Callable[[], object]) -> None:
     while True:
         with suppress(CoordinationError):
             work()
-        time.sleep(0.2)
+        time.sleep(0.4)
 
 
 if __name__ == "__main__":

@@ -4,7 +4,7 @@ from celery.signals import task_success
 
 from shop.tasks import app, export
 
-app.conf.beat_schedule = {"export": {"task": export.name, "schedule": 0.05, "options": {"expires": 5}}}
+app.conf.beat_schedule = {"export": {"task": export.name, "schedule": 0.25, "options": {"expires": 5}}}
 
 
 @task_success.connect
