@@ -53,7 +53,7 @@ class Installation:
             with (staged.package / "__init__.py").open("a") as file:
                 file.write(f"\n__version__ = {version!r}\n")
             if broken:
-                path = staged.package / "daemon" / "starting" / "startup.py"
+                path = staged.package / "daemon" / "startup.py"
                 path.write_text(f"{path.read_text()}\n{broken}\n")
 
     def put_copy(self, package: Path) -> None:
