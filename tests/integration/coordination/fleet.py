@@ -17,10 +17,8 @@ from pathlib import Path
 from typing import Any
 
 from tests.integration.coordination.real_network import DESK, Namespaces, links_of
-from tests.integration.coordination.test_shared_config import TOKEN, get
 from tests.support.clients.steady_load import Failure, SteadyLoad
-from tests.support.cluster.three_balancers import NAMES, PATIENCE, Daemons
-from tests.support.daemons.daemon import Daemon
+from tests.support.cluster.three_balancers import NAMES, PATIENCE, TOKEN, Balancers, get, write_token
 from tests.support.daemons.scripted import Origin, ok
 from tests.support.daemons.usual_site import USER, environ_for, unprivileged_python
 
@@ -64,11 +62,11 @@ class Gate:
         assert self._reached.wait(PATIENCE), self.takers
 
 
-class Fleet(Daemons):
+class Fleet(Balancers):
     """Root starts the daemons. They run as `nobody` where that user can run the package."""
 
     def __init__(self, stack: ExitStack, folder: Path, network: Namespaces) -> None:
-        self.folder = folder
+        super().__init__(folder)
         self.network = network
         self.hosts = {name: network.peer(name).host for name in (DESK, *NAMES)}
         self.old, self.new = (stack.enter_context(Origin(host=self.hosts[DESK])) for _ in range(2))
@@ -76,7 +74,7 @@ class Fleet(Daemons):
             origin.fallback = lambda talk, _, body=body: bool(talk.send(ok(body)))
             origin.on("/wrong", self._refuse_check)
         self.wrongly_checking: set[str] = set()
-        self.daemons = {}
+        self.joining: set[str] = set()
         self.visitors: dict[str, SteadyLoad] = {}
         self._failures: dict[str, list[Failure]] = {}
         self._python = unprivileged_python()
@@ -84,9 +82,9 @@ class Fleet(Daemons):
         stack.callback(self.close)
         folder.chmod(0o755)
         self._user = USER if self._python else "root"
-        for name, text in (("token", TOKEN), ("secret", TOKEN[::-1])):
-            (folder / name).touch(0o600)
-            (folder / name).write_text(text)
+        self._token = write_token(folder)
+        (folder / "secret").touch(0o600)
+        (folder / "secret").write_text(TOKEN[::-1])
         shutil.chown(folder / "secret", self._user)
 
     def _refuse_check(self, talk, _) -> bool:
@@ -95,34 +93,32 @@ class Fleet(Daemons):
 
     # ---- machines
 
-    def start(self, name: str, *, join: bool = False) -> None:
-        home = self.folder / name
-        home.mkdir(exist_ok=True)
+    def configuration(self, name: str) -> dict[str, Any]:
         member = {
             "name": name,
             "members": {each: self.network.address(each) for each in NAMES},
             "client": f"{self.hosts[name]}:2379",
-            "data_dir": str(home / "data"),
+            "data_dir": str(self.folder / name / "data"),
             "peer_secret_file": str(self.folder / "secret"),
             "insecure": True,
-            "join": join,
+            "join": name in self.joining,
         }
-        own = {
+        return {
             "workers": 1,
             "user": self._user,
-            "admin": {"bind": f"{self.hosts[name]}:9901", "token_file": str(self.folder / "token")},
+            "admin": {"bind": f"{self.hosts[name]}:9901", "token_file": str(self._token)},
             "coordination": {"embedded": member},
             "include": ["cluster:site"],
         }
-        self.daemons[name] = Daemon(
-            own,
-            home,
-            environ=environ_for(self._python) | {"ADDRESS": self.hosts[name]},
-            current_folder=home,
-            launcher=self.network.command(name),
-            program=(self._python or sys.executable, "-m", "balancer"),
-            ready_within=0,
-        )
+
+    def options(self, name: str) -> dict[str, Any]:
+        return {
+            "environ": environ_for(self._python) | {"ADDRESS": self.hosts[name]},
+            "current_folder": self.folder / name,
+            "launcher": self.network.command(name),
+            "program": (self._python or sys.executable, "-m", "balancer"),
+            "ready_within": 0,
+        }
 
     def switch_off(self, name: str) -> None:
         """Its visitors leave first, as after a failover."""
@@ -165,8 +161,8 @@ class Fleet(Daemons):
 
     def spawn(self, *words: str, at: str = "n1") -> subprocess.Popen[str]:
         environ = os.environ | {
-            "BALANCER_ADMIN": f"http://{self.hosts[at]}:9901",
-            "BALANCER_ADMIN_TOKEN_FILE": str(self.folder / "token"),
+            "BALANCER_ADMIN": self.admin_url(at),
+            "BALANCER_ADMIN_TOKEN_FILE": str(self._token),
             "BALANCER_ENDPOINTS": f"http://{self.hosts[at]}:2379",
             "BALANCER_PLAINTEXT": "1",
         }
@@ -185,7 +181,7 @@ class Fleet(Daemons):
         """The cluster refuses a change for a while after an election."""
 
         def has_changed() -> bool:
-            command = self.spawn("cluster", "--user", "root", "--password-file", "token", "members", *words)
+            command = self.spawn("cluster", "--user", "root", "--password-file", self._token.name, "members", *words)
             print(command.communicate()[0])
             return command.returncode == 0
 
@@ -207,12 +203,8 @@ class Fleet(Daemons):
 
     # ---- what the machines show
 
-    def admin(self, name: str, path: str) -> tuple[int, str]:
-        return get(f"http://{self.hosts[name]}:9901{path}", TOKEN)
-
-    def shown(self, name: str, path: str) -> Any:
-        status, text = self.admin(name, f"/api/v1/{path}")
-        return json.loads(text) if status == 200 else None
+    def admin_url(self, name: str) -> str:
+        return f"http://{self.hosts[name]}:9901"
 
     def word(self, name: str) -> str:
         return get(f"http://{self.hosts[name]}/word")[1]
@@ -226,18 +218,6 @@ class Fleet(Daemons):
         while not condition():
             assert time.monotonic() < deadline, self.said()
             time.sleep(0.25)
-
-    def until_ready(self, name: str) -> None:
-        self.until(lambda: self.admin(name, "/readyz")[0] == 200)
-
-    def until_running(self, names: Iterable[str] = NAMES) -> None:
-        """Wait until each of them sees exactly these balancers."""
-
-        def running(name: str) -> list[str]:
-            rows = (self.shown(name, "cluster/balancers") or {}).get("balancers", ())
-            return [row["name"] for row in rows if row["state"] in ("ready", "not_ready")]
-
-        self.until(lambda: all(running(name) == list(names) for name in names))
 
     def until_all_use(self, word: str, names: Iterable[str] = NAMES) -> None:
         """Wait until they serve the version with `word`, and have saved it."""

@@ -3,19 +3,14 @@
 import json
 import os
 import signal
-import ssl
 import subprocess
 import sys
-import urllib.error
-import urllib.request
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from functools import cached_property, partial
 from pathlib import Path
-from types import TracebackType
-from typing import Any, Self
+from typing import Any
 
-from tests.support.cluster.three_balancers import NAMES, PATIENCE
-from tests.support.daemons.daemon import wait_until
+from tests.support.cluster.three_balancers import NAMES, PATIENCE, Cluster
 from tests.support.daemons.installation import SOURCES, Installation
 from tests.support.daemons.releases import BASELINE
 from tests.support.network.certificates import issued, tls_files
@@ -31,26 +26,12 @@ def certificates() -> dict[str, str]:
     return tls_files(issued("127.0.0.1"))
 
 
-def asked(url: str, path: str, body: Mapping[str, Any], tls: ssl.SSLContext | None) -> dict[str, Any] | None:
-    """Send a request to the member at this URL. Returns the answer, or None if there was no answer or an error."""
-    try:
-        request = urllib.request.Request(url + path, json.dumps(body).encode())
-        with urllib.request.urlopen(request, timeout=10.0, context=tls) as answer:
-            found: dict[str, Any] = json.load(answer)
-            return found
-    except OSError:
-        return None
-
-
-class MixedReleases:
+class MixedReleases(Cluster):
     """Three members on loopback. Each runs today's code or that of the baseline, and keeps its data."""
 
     def __init__(self, folder: Path) -> None:
-        self.folder = folder
-        ports = free_ports(9)
-        self.peers = dict(zip(NAMES, ports[:3], strict=True))
-        self.clients = dict(zip(NAMES, ports[3:6], strict=True))
-        self.zookeepers = {name: f"127.0.0.1:{port}" for name, port in zip(NAMES, ports[6:], strict=True)}
+        super().__init__(folder)
+        self.zookeepers = {name: f"127.0.0.1:{port}" for name, port in zip(NAMES, free_ports(3), strict=True)}
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
 
     @cached_property
@@ -90,33 +71,13 @@ class MixedReleases:
     def serve(self, *names: str) -> None:
         """Wait until these members accept writes."""
         for name in names:
-            self.until(partial(self.asked, name, "/v3/kv/put", {"key": "aw==", "value": "YQ=="}))
-
-    def until(self, condition: Callable[[], object]) -> None:
-        """Wait for a condition."""
-        assert wait_until(condition, PATIENCE), self.said()
-
-    def url(self, name: str) -> str:
-        """Return the URL of a member for clients."""
-        return f"http://127.0.0.1:{self.clients[name]}"
-
-    def asked(self, name: str, path: str, body: Mapping[str, Any]) -> dict[str, Any] | None:
-        """Send a request to a member. Returns the answer, or None if there was no answer or an error."""
-        return asked(self.url(name), path, body, None)
+            self.until(partial(self.accepts_writes, name))
 
     def ask(self, name: str, path: str, body: Mapping[str, Any]) -> dict[str, Any]:
         """Send a request that must succeed to a member, and return the answer."""
         answer = self.asked(name, path, body)
         assert answer is not None, self.said()
         return answer
-
-    def leader(self) -> str | None:
-        """Return the name of the leader."""
-        for name in self.clients:
-            status = self.asked(name, "/v3/maintenance/status", {})
-            if status and status.get("leader") and status["leader"] == status["header"]["member_id"]:
-                return name
-        return None
 
     def lead(self, name: str) -> None:
         """Make this member the leader."""
@@ -136,10 +97,7 @@ class MixedReleases:
         """Return the last lines of the logs of all members."""
         return "\n".join(f"---- {name}\n{self.log_of(name)[-3000:]}" for name in self.processes)
 
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:
+    def close(self) -> None:
         for process in self.processes.values():
             process.kill()
             process.wait(PATIENCE)

@@ -2,7 +2,6 @@
 
 import json
 import shutil
-import subprocess
 import sys
 import urllib.request
 from base64 import b64decode
@@ -19,9 +18,8 @@ from balancer.client.blocking import Coordination
 from balancer.client.errors import NotReachedError, OutcomeUnknownError
 from balancer.client.tls import Tls
 from balancer.credentials.cluster_token import Purpose, read_token
-from tests.integration.coordination.test_shared_config import TOKEN, get
 from tests.support.cluster.coordination_etcd import Etcd
-from tests.support.cluster.three_balancers import NAMES, PATIENCE, Three, merged
+from tests.support.cluster.three_balancers import NAMES, PATIENCE, TOKEN, Three, merged
 from tests.support.daemons.daemon import wait_until
 from tests.support.daemons.scripted import Origin, ok
 
@@ -66,11 +64,11 @@ class Site(Three):
                 text = merged(text, {"coordination": {kind: {"peer_secret_file": former}}})
         return text
 
+    def token_file(self, name: str) -> Path:
+        return self.folder / (f"{name}.token" if self.stage[name] == "token" else "former")
+
     def admin_token(self, name: str) -> str:
         return read_token(str(self.folder / f"{name}.token")).admin_tokens[-1] if self.stage[name] == "token" else TOKEN
-
-    def shown(self, name: str, path: str) -> Any:
-        return json.loads(get(f"{self.daemons[name].admin}/api/v1/{path}", self.admin_token(name))[1])
 
     def problems(self, name: str) -> list[str]:
         return [each["text"] for each in self.shown(name, "status")["problems"] if each["kind"].startswith("token")]
@@ -79,22 +77,11 @@ class Site(Three):
         assert wait_until(lambda: text in "".join(self.problems(name)), PATIENCE), self.problems(name)
 
     def until_settled(self) -> None:
-        def is_settled(name: str) -> bool:
-            rows = self.shown(name, "cluster/balancers").get("balancers", ())
-            states = [row["state"] in ("ready", "not_ready") for row in rows]
-            return states == [True] * len(NAMES) and not self.problems(name)
-
-        assert wait_until(lambda: all(map(is_settled, NAMES)), PATIENCE), self.said()
-
-    def run(self, *words: str, at: str = "n1") -> None:
-        token = self.folder / (f"{at}.token" if self.stage[at] == "token" else "former")
-        line = [sys.executable, "-m", "balancer", *words, "--admin", self.daemons[at].admin, "--token-file", str(token)]
-        done = subprocess.run(line, cwd=self.folder, capture_output=True, text=True, timeout=100)
-        assert done.returncode == 0, done.stdout + done.stderr + self.said()
+        self.until(lambda: all(self.running(name) == list(NAMES) and not self.problems(name) for name in NAMES))
 
     def push(self, origin: Origin, note: str, *, at: str = "n1") -> None:
         (self.folder / "site.yaml").write_text(f"{SITE.format(port=origin.port)}# {note}\n")
-        self.run("config", "push", "site.yaml", at=at)
+        self.done("config", "push", "site.yaml", at=at)
 
     def add_backend(self, origin: Origin) -> None:
         body = json.dumps({"name": "added", "address": f"127.0.0.1:{origin.port}", "cluster": True}).encode()
@@ -106,7 +93,7 @@ class Site(Three):
         before, self.stage[name] = self.stage[name], stage
         self.daemons[name].write(self.configuration(name))
         self.stage[name] = before  # the running daemon knows its admin token
-        self.run("upgrade", at=name)
+        self.done("upgrade", at=name)
         self.stage[name] = stage
         assert self.serving()
 
@@ -159,7 +146,7 @@ def test_after_a_rotation_a_machine_needs_only_the_new_token(tmp_path: Path, fir
         site.add_backend(green)
         expected = ["added"]
         if first_stage == "former":
-            site.run("deploy", "app", f"127.0.0.1:{green.port}", "--cluster")
+            site.done("deploy", "app", f"127.0.0.1:{green.port}", "--cluster")
             expected.append(f"127.0.0.1:{green.port}")
             move_to_token(site, blue)
         old_program = None if has_etcd else stack.enter_context(site.program("old"))

@@ -1,6 +1,5 @@
 """Upgrades of balancers with an embedded member: one member at a time, on the same data, while clients use them."""
 
-import json
 import os
 import shutil
 import socket
@@ -15,12 +14,22 @@ from click.testing import CliRunner
 from balancer.cli.main import main
 from balancer.client.tls import Tls
 from balancer.python_process import URGENT
-from tests.integration.coordination.mixed_releases import SECRET, asked, certificates
+from tests.integration.coordination.mixed_releases import SECRET, certificates
 from tests.integration.coordination.steady_use import SteadyUse, longest_gap
-from tests.integration.coordination.test_shared_config import TOKEN, get
 from tests.support.clients.steady_load import SteadyLoad
 from tests.support.cluster.engines import chosen_engine
-from tests.support.cluster.three_balancers import NAMES, PATIENCE, Three, ask, configuration, merged, put, value_at
+from tests.support.cluster.three_balancers import (
+    NAMES,
+    PATIENCE,
+    Three,
+    ask,
+    configuration,
+    get,
+    merged,
+    put,
+    value_at,
+    write_token,
+)
 from tests.support.daemons.daemon import Daemon, wait_until
 from tests.support.daemons.installation import Installation
 from tests.support.daemons.releases import BASELINE
@@ -132,8 +141,7 @@ def test_daemons_become_an_encrypted_cluster_under_load(tmp_path: Path) -> None:
                 daemon = three.daemons[name]
                 daemon.write(three.configuration(name))
                 assert upgrade(daemon)[0] == 200, daemon.stderr
-                url = f"https://127.0.0.1:{port}"
-                assert wait_until(lambda url=url: asked(url, "/v3/kv/put", body, tls.context()), PATIENCE), three.said()
+                three.until(lambda port=port: ask(port, "/v3/kv/put", body, tls=tls.context()))
         assert [put(port) for port in ports] == [False] * 3, "connections without TLS are refused"
         for use in (plain, encrypted):
             use.check()
@@ -147,7 +155,9 @@ class Released(Three):
     """Three daemons of the baseline in front of one origin. Each has its own installation."""
 
     def __init__(self, folder: Path, origin: int) -> None:
-        self.installations: dict[str, Installation] = {}
+        self.installations = {name: Installation(folder / f"site-{name}") for name in NAMES}
+        for installation in self.installations.values():
+            installation.put_commit(BASELINE)
         pool = {"backends": [f"127.0.0.1:{origin}"], "health_check": "/?size=1"}
         self.ports = dict(zip(NAMES, free_ports(3), strict=True))
         self.site = {
@@ -155,42 +165,24 @@ class Released(Three):
             "routes": [{"name": "all", "pool": "web"}],
             "pools": {"web": pool},
         }
-        self.token = folder / "token"
-        self.token.touch(0o600)
-        self.token.write_text(TOKEN)
-        own = {"workers": 1, "admin": {"bind": "127.0.0.1:0", "token_file": str(self.token)}}
-        super().__init__(folder, extra=lambda _: own | self.site)
+        write_token(folder)
+        super().__init__(folder, extra=lambda _: {"workers": 1} | self.site)
 
-    def start(self, name: str) -> Daemon:
-        folder = self.folder / name
-        installed = self.installations[name] = Installation(folder / "site")
-        installed.put_commit(BASELINE)
-        environ = installed.environ | {"PORT": str(self.ports[name])}
-        options = {"environ": environ, "current_folder": folder, "launcher": AS_URGENT_AS_MEMBERS}
-        self.daemons[name] = Daemon(self.configuration(name), folder, **options)
-        return self.daemons[name]
-
-    def command(self, name: str, *words: str) -> str:
-        done = CliRunner().invoke(main, [*words, "--admin", self.daemons[name].admin, "--token-file", str(self.token)])
-        assert done.exit_code == 0, done.output
-        return done.stdout
+    def options(self, name: str) -> dict[str, Any]:
+        environ = self.installations[name].environ | {"PORT": str(self.ports[name])}
+        return {"environ": environ, "current_folder": self.folder / name, "launcher": AS_URGENT_AS_MEMBERS}
 
     def push(self, name: str, *options: str, **more: Any) -> str:
         """Push as soon as the balancer sees all others."""
-
-        def sees_all() -> bool:
-            _, text = get(f"{self.daemons[name].admin}/api/v1/cluster/balancers", TOKEN)
-            return [row["name"] for row in json.loads(text)["balancers"] if row["state"] != "missing"] == list(NAMES)
-
-        assert wait_until(sees_all, PATIENCE), self.said()
+        self.until(lambda: self.running(name) == list(NAMES))
         file = self.folder / "site.yaml"
         file.write_text(yaml.safe_dump(self.site | more))
-        return self.command(name, "config", "push", str(file), *options)
+        return self.done("config", "push", str(file), *options, at=name)
 
     def include_site(self, name: str) -> None:
         own = {key: value for key, value in self.configuration(name).items() if key not in self.site}
         self.daemons[name].write(own | {"include": ["cluster:site"]})
-        self.command(name, "reload")
+        self.done("reload", at=name)
 
     def upgrade(self, name: str) -> str:
         self._load_grpc(name)
@@ -201,7 +193,7 @@ class Released(Three):
         """Follow the manual, and wait until the old processes have ended. Returns what `balancer upgrade` prints."""
         daemon = self.daemons[name]
         old = daemon.pid
-        printed = self.command(name, "upgrade")
+        printed = self.done("upgrade", at=name)
         endpoints = f"--endpoints=127.0.0.1:{self.clients[name]}"
         status = CliRunner().invoke(main, ["cluster", "status", "--wait=60", endpoints])
         assert status.exit_code == 0, status.output
@@ -222,8 +214,7 @@ def test_a_rolling_upgrade_from_the_baseline_fails_no_request(tmp_path: Path) ->
     """Nor does the move to a shared configuration, by the steps of docs/how-to/running-a-cluster.md."""
     with running_origins(1) as (origin,), Released(tmp_path, origin) as three, ExitStack() as clients:
         assert three.serving(), three.said()
-        urls = [f"http://127.0.0.1:{port}" for port in three.clients.values()]
-        use = clients.enter_context(SteadyUse(urls, "load", pause=0.5))
+        use = clients.enter_context(SteadyUse(three.urls, "load", pause=0.5))
         loads = [
             clients.enter_context(SteadyLoad(daemon.address("web"), clients=1, target="/?size=100", pause=0.1, **kind))
             for daemon in three.daemons.values()
@@ -277,14 +268,8 @@ class Migrating(Released):
         self.daemons[name].write(own | {"include": ["cluster:site"]})
         self.hand_over(name)
 
-    def restart(self, name: str) -> None:
-        folder = self.folder / name
-        environ = self.installations[name].environ | {"PORT": str(self.ports[name])}
-        self.daemons[name] = Daemon(self.configuration(name), folder, environ=environ, current_folder=folder)
-
     def problems(self) -> set[str]:
-        answers = [json.loads(get(f"{each.admin}/api/v1/status", TOKEN)[1]) for each in self.daemons.values()]
-        return {problem["kind"] for answer in answers for problem in answer["problems"]}
+        return {kind for name in NAMES for kind in self.kinds(name)}
 
     def member_ids(self) -> dict[str, str]:
         answer = ask(self.clients["n1"], "/v3/cluster/member/list", {"linearizable": True}) or {"members": []}
@@ -301,8 +286,7 @@ def test_a_cluster_of_the_baseline_moves_to_a_token_and_a_list_under_load(tmp_pa
     with running_origins(1) as (origin,), Migrating(tmp_path, origin) as three, ExitStack() as clients:
         assert three.serving(), three.said()
         voters = three.member_ids()
-        urls = [f"http://127.0.0.1:{port}" for port in three.clients.values()]
-        use = clients.enter_context(SteadyUse(urls, "load", pause=0.2))
+        use = clients.enter_context(SteadyUse(three.urls, "load", pause=0.2))
         loads = [
             clients.enter_context(SteadyLoad(("127.0.0.1", port), clients=1, target="/?size=100", pause=0.1))
             for port in three.ports.values()
@@ -335,6 +319,6 @@ def test_a_cluster_of_the_baseline_moves_to_a_token_and_a_list_under_load(tmp_pa
 
         three.daemons["n3"].stop()
         shutil.rmtree(three.settings["n3"]["data_dir"])
-        three.restart("n3")
+        three.start("n3")
         assert wait_until(lambda: three.member_ids().get("n3") not in (None, voters["n3"]), PATIENCE), three.said()
         assert "Traceback" not in three.said()

@@ -16,9 +16,9 @@ import pytest
 
 from balancer.client.blocking import Coordination
 from balancer.fleet.keys import PUSH
-from tests.integration.coordination.fleet import TOKEN, Fleet
+from tests.integration.coordination.fleet import Fleet
 from tests.integration.coordination.real_network import Namespaces, NoNamespacesError
-from tests.support.cluster.three_balancers import NAMES
+from tests.support.cluster.three_balancers import NAMES, TOKEN
 from tests.support.daemons.pausing import pause, resume
 
 pytestmark = [pytest.mark.ci, pytest.mark.timeout(600)]
@@ -34,8 +34,7 @@ def running() -> Iterator[Fleet]:
         stack.callback(lambda: asyncio.run(network.close()))
         folder = stack.enter_context(TemporaryDirectory(prefix="balancer-fleet-"))  # pytest's is closed to `nobody`
         fleet = Fleet(stack, Path(folder), network)
-        for name in NAMES:
-            fleet.start(name)
+        fleet.start_all()
         fleet.until_running()
         fleet.finish(fleet.push("first"))
         fleet.finish(fleet.spawn("deploy", "app", fleet.address(fleet.new), "--cluster", "--drain-timeout", "0"))
@@ -197,7 +196,8 @@ def test_a_replaced_machine_needs_only_its_own_file_and_never_uses_the_old_relea
     fleet.switch_off("n3")
     fleet.wipe("n3")
     fleet.change_members("remove", "n3")
-    fleet.start("n3", join=True)
+    fleet.joining.add("n3")
+    fleet.start("n3")
     fleet.until(lambda: fleet.admin("n3", "/readyz")[0] == 503)
     fleet.begin_visits("n3")
     fleet.change_members("add", f"http://{fleet.network.address('n3')}")

@@ -12,37 +12,28 @@ from click.testing import CliRunner, Result
 
 from balancer.cli.main import main
 from tests.integration.coordination.steady_use import SteadyUse, longest_gap
-from tests.support.cluster.three_balancers import PATIENCE, Daemons, ask, configuration
-from tests.support.daemons.daemon import Daemon, wait_until
+from tests.support.cluster.three_balancers import PATIENCE, Balancers, ask, configuration
+from tests.support.daemons.daemon import wait_until
 from tests.support.daemons.upgrades import upgrade
-from tests.support.network.ports import free_ports
 
 MACHINES = ("n1", "n2", "n3", "n4", "n5")
 
 
-class Machines(Daemons):
+class Machines(Balancers):
     """Real daemons, and the commands of their operator. `members` has the names in the configuration files."""
 
     def __init__(self, folder: Path) -> None:
-        ports = free_ports(2 * len(MACHINES))
-        self.folder = folder
-        self.peers = dict(zip(MACHINES, ports[::2], strict=True))
-        self.clients = dict(zip(MACHINES, ports[1::2], strict=True))
+        super().__init__(folder, MACHINES)
         self.members = [*MACHINES[:3]]
         self.joined: set[str] = set()
-        self.daemons = {}
 
-    def config(self, name: str) -> dict[str, Any]:
+    def configuration(self, name: str) -> dict[str, Any]:
         peers = {each: self.peers[each] for each in self.members}
         coordination = configuration(name, peers, self.clients[name], self.folder / name / "data")["coordination"]
         coordination["embedded"]["join"] = name in self.joined
         return {"coordination": coordination}
 
-    def start(self, name: str) -> None:
-        (self.folder / name).mkdir()
-        self.daemons[name] = Daemon(self.config(name), self.folder / name)
-
-    def command(self, *words: str) -> Result:
+    def operate(self, *words: str) -> Result:
         """Run `balancer cluster` at the oldest member."""
         return CliRunner().invoke(
             main, ["cluster", "--endpoints", f"127.0.0.1:{self.clients[self.members[0]]}", *words]
@@ -64,7 +55,7 @@ class Machines(Daemons):
         outputs = []
 
         def done() -> bool:
-            result = self.command("members", command, argument)
+            result = self.operate("members", command, argument)
             outputs.append(result.output)
             changed = holds(self.listed())
             assert changed or result.exit_code, f"a confirmed change does not hold: {result.output}"
@@ -76,7 +67,7 @@ class Machines(Daemons):
         self.members.append(name)
         self.joined.add(name)
         if name in self.daemons:
-            self.daemons[name].write(self.config(name))
+            self.daemons[name].write(self.configuration(name))
             status, answer = upgrade(self.daemons[name])
             assert status == 200, answer
         else:
@@ -84,7 +75,7 @@ class Machines(Daemons):
         self.change("add", f"http://127.0.0.1:{self.peers[name]}", lambda members: name in members)
         self.change("promote", name, lambda members: not members[name].get("isLearner"))
         for each in self.members:
-            self.daemons[each].write(self.config(each))
+            self.daemons[each].write(self.configuration(each))
         self.wait_until_healthy()
 
     def remove(self, name: str, *, runs: bool = True) -> None:
@@ -95,7 +86,7 @@ class Machines(Daemons):
         shutil.rmtree(self.folder / name / "data")
 
     def wait_until_healthy(self) -> None:
-        assert wait_until(lambda: self.command("status").exit_code == 0, PATIENCE), self.command("status").output
+        assert wait_until(lambda: self.operate("status").exit_code == 0, PATIENCE), self.operate("status").output
 
 
 @pytest.mark.ci
@@ -110,7 +101,7 @@ def test_all_members_are_replaced_under_load_without_a_lost_write_or_an_older_to
             machines.start(name)
         machines.wait_until_healthy()
         founders = {member["ID"] for member in machines.listed().values()}
-        with SteadyUse([f"http://127.0.0.1:{port}" for port in machines.clients.values()], "load", pause=pause) as use:
+        with SteadyUse(machines.urls, "load", pause=pause) as use:
 
             def go_on() -> None:
                 writes, tokens = len(use.acknowledged) + 50, len(use.tokens) + 5

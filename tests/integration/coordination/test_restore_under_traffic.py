@@ -52,7 +52,7 @@ def test_no_request_fails_during_a_restore(tmp_path: Path, running: tuple[str, .
     backup = tmp_path / "cluster.backup"
     with ExitStack() as stack:
         site = stack.enter_context(Listed(tmp_path))
-        site.until_all_report()
+        site.until_running()
         site.run("secret", "put", "banned", "-", stdin="192.0.2.1\n")
         site.push_word("saved")
         loads = [

@@ -67,7 +67,7 @@ class WithSecrets(Sharing):
         return merged(own, {"coordination": {kind: {"token_file": str(self.cluster_token)}}})
 
     def run(self, *words: object, at: str = "n1", stdin: str = "", status: int = 0) -> str:
-        daemon = ["--admin", self.daemons[at].admin, "--token-file", str(self.token)]
+        daemon = self.words_for(at)
         result: Result = CliRunner().invoke(main, [*map(str, words), *daemon], input=stdin, catch_exceptions=False)
         assert result.exit_code == status, result.output + self.said()
         return result.output
@@ -102,7 +102,7 @@ def three(request, tmp_path) -> Iterator[WithSecrets]:
             (tmp_path / "etcd").mkdir()
             urls = stack.enter_context(Etcd(tmp_path / "etcd")).urls
         made = stack.enter_context(WithSecrets(tmp_path, urls))
-        made.until_all_report()
+        made.until_running()
         yield made
 
 

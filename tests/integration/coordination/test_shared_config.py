@@ -4,8 +4,6 @@ import json
 import subprocess
 import sys
 import threading
-import urllib.error
-import urllib.request
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
@@ -17,14 +15,13 @@ from click.testing import CliRunner
 from balancer.cli import shared_config
 from balancer.client.blocking import Coordination
 from tests.support.cluster.coordination_etcd import Etcd
-from tests.support.cluster.three_balancers import NAMES, PATIENCE, Three, merged
+from tests.support.cluster.three_balancers import NAMES, PATIENCE, TOKEN, Three, get, write_token
 from tests.support.daemons.daemon import wait_until
 from tests.support.daemons.scripted import Origin, ok
 from tests.support.network.ports import free_ports
 
 pytestmark = [pytest.mark.ci, pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")]
 
-TOKEN = "0123456789abcdef" * 2
 SECRET = "only-in-the-environment"
 HISTORY = "/balancer/shared/history/site"
 SITE = """\
@@ -45,24 +42,16 @@ class Sharing(Three):
 
     def __init__(self, folder: Path, origin: Origin, etcd=()) -> None:
         self.origin = origin
-        self.token = folder / "token"
-        self.token.touch(0o600)
-        self.token.write_text(TOKEN)
+        self.token = write_token(folder)
         self.ports = dict(zip(NAMES, free_ports(3), strict=True))
         super().__init__(folder, etcd=etcd)
 
     def configuration(self, name):
-        own = {"coordination": super().configuration(name)["coordination"], "include": ["cluster:site"]}
-        return merged(own, {"admin": {"bind": "127.0.0.1:0", "token_file": str(self.token)}})
+        usual = super().configuration(name)
+        return {"coordination": usual["coordination"], "admin": usual["admin"], "include": ["cluster:site"]}
 
-    def start(self, name):
-        self._environ = {"PORT": str(self.ports[name]), "SECRET": SECRET}
-        return super().start(name)
-
-    def command(self, *words: str, at: str = "n1", stdin: str = "") -> subprocess.CompletedProcess[str]:
-        daemon = ["--admin", self.daemons[at].admin, "--token-file", str(self.token)]
-        line = [sys.executable, "-m", "balancer", *words, *daemon]
-        return subprocess.run(line, cwd=self.folder, input=stdin, capture_output=True, text=True, timeout=100)
+    def options(self, name):
+        return {"environ": {"PORT": str(self.ports[name]), "SECRET": SECRET}}
 
     def write(self, word: str, **settings) -> str:
         usual = {"pool": "app", "port": self.origin.port, "check": "/healthz", "page": "on"}
@@ -82,36 +71,11 @@ class Sharing(Three):
     def words(self, names=NAMES) -> set[str]:
         return {get(f"http://127.0.0.1:{self.ports[name]}/word")[1] for name in names}
 
-    def admin(self, name: str, path: str) -> tuple[int, str]:
-        return get(self.daemons[name].admin + path, self.token.read_text())
-
-    def kinds(self, name: str) -> set[str]:
-        return {each["kind"] for each in json.loads(self.admin(name, "/api/v1/status")[1])["problems"]}
-
     def history(self) -> list[int]:
-        return [each["number"] for each in json.loads(self.admin("n1", "/api/v1/shared-config")[1])["history"]]
-
-    def until_all_report(self) -> None:
-        def all_report(name: str) -> bool:
-            rows = json.loads(self.admin(name, "/api/v1/cluster/balancers")[1])["balancers"]
-            return [row["name"] for row in rows if row["state"] in ("ready", "not_ready")] == list(NAMES)
-
-        assert wait_until(lambda: all(map(all_report, NAMES)), PATIENCE), self.said()
+        return [each["number"] for each in self.shown("n1", "shared-config")["history"]]
 
     def client(self) -> Coordination:
         return Coordination(f"http://127.0.0.1:{self.clients['n1']}", user="root", password=self.token.read_text())
-
-
-def get(url: str, token: str = "") -> tuple[int, str]:
-    request = urllib.request.Request(url, headers={"Authorization": f"Bearer {token}"})
-    try:
-        with urllib.request.urlopen(request, timeout=30) as answer:
-            return answer.status, answer.read().decode()
-    except urllib.error.HTTPError as error:
-        with error:
-            return error.code, error.read().decode()
-    except OSError:
-        return 0, ""
 
 
 @pytest.fixture(scope="module")
@@ -128,7 +92,7 @@ def origin() -> Iterator[Origin]:
 @pytest.fixture(scope="module")
 def running(origin, tmp_path_factory) -> Iterator[Sharing]:
     with Sharing(tmp_path_factory.mktemp("sharing"), origin) as made:
-        made.until_all_report()
+        made.until_running()
         made.before_first_push = [made.admin("n2", "/readyz"), made.words(), made.kinds("n2")]
         made.must_push("first")
         made.after_first_push = made.admin("n1", "/api/v1/cluster/balancers")[1]
@@ -138,7 +102,7 @@ def running(origin, tmp_path_factory) -> Iterator[Sharing]:
 
 @pytest.fixture
 def three(running) -> Sharing:
-    running.until_all_report()
+    running.until_running()
     running.word = running.words().pop()
     assert running.words() == {running.word}
     return running
@@ -395,7 +359,7 @@ def test_it_works_with_an_etcd(origin, tmp_path):
     with ExitStack() as stack:
         etcd = stack.enter_context(Etcd(tmp_path / "etcd"))
         three = stack.enter_context(Sharing(tmp_path, origin, etcd=etcd.urls))
-        three.until_all_report()
+        three.until_running()
         three.must_push("first")
         assert three.push("never", check="/wrong").returncode == 1
         three.must_push("second", at="n3")

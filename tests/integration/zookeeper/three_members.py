@@ -11,7 +11,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from tests.support.cluster.three_balancers import NAMES, PATIENCE, Three, members_of, put
+from tests.support.cluster.three_balancers import NAMES, PATIENCE, Three, members_of
 from tests.support.daemons.daemon import wait_until
 from tests.support.network.certificates import authority, issued, tls_files
 from tests.support.network.ports import free_ports
@@ -29,11 +29,6 @@ class ThreeMembers(Three):
     def _settings(self, name: str) -> dict[str, Any]:
         return {"workers": 1, "coordination": {"embedded": {"zookeeper": self.addresses[name], **self._embedded}}}
 
-    def await_leader(self) -> str:
-        found: list[str] = []
-        assert wait_until(lambda: found.extend(filter(None, [self.leader()])) or found, PATIENCE), self.said()
-        return found[0]
-
     def kill_member(self, name: str) -> None:
         """Kill the member's process. Returns when its daemon has started another one, and that accepts writes."""
         daemon = self.daemons[name]
@@ -42,9 +37,6 @@ class ThreeMembers(Three):
         os.kill(killed, signal.SIGKILL)
         assert wait_until(lambda: len(daemon.events("member.became_ready")) > starts, PATIENCE), self.said()
         assert wait_until(partial(self.accepts_writes, name), PATIENCE), self.said()
-
-    def accepts_writes(self, name: str) -> bool:
-        return put(self.clients[name])
 
 
 def client_tls(common_name: str, *rights: str) -> ssl.SSLContext:
@@ -58,7 +50,7 @@ class EncryptedMembers(ThreeMembers):
     """All ports need a certificate. The test itself has that of `root`."""
 
     def __init__(self, folder: Path) -> None:
-        self.root = client_tls("root", "balancer:may:admin")
+        self.root = self.client_tls = client_tls("root", "balancer:may:admin")
         super().__init__(folder, tls=tls_files(issued("127.0.0.1")))
 
     def _ask(self, name: str, path: str, body: dict[str, Any]) -> dict[str, Any] | None:
@@ -87,7 +79,3 @@ class EncryptedMembers(ThreeMembers):
 
     def accepts_writes(self, name: str) -> bool:
         return self._ask(name, "kv/deleterange", {"key": "aw=="}) is not None
-
-    def leader(self) -> str | None:
-        states = {name: self._ask(name, "maintenance/status", {}) for name in NAMES}
-        return next((name for name, it in states.items() if it and it.get("leader") == it["header"]["member_id"]), None)

@@ -11,17 +11,14 @@ import msgspec
 from balancer.client import Coordination
 from balancer.client.http import Server
 from balancer.client.tls import Tls
-from tests.support.cluster.three_balancers import Daemons, configuration, merged
-from tests.support.daemons.daemon import READY_SECONDS, Daemon, wait_until
+from tests.support.cluster.three_balancers import PATIENCE, Balancers, merged
 from tests.support.etcd.etcd_users import ROOT, ROOT_PASSWORD, enable_users
 from tests.support.network.certificates import Pair, authority, issued, tls_files
-from tests.support.network.ports import free_ports
 
-PATIENCE = 60.0
 HOSTS = ("127.0.0.1", "localhost")
 
 
-class Guarded(Daemons):
+class Guarded(Balancers):
     """Balancers with a member each. The user root has its usual password, and clients need no certificate.
 
     `users` has (password, prefix) by name. `extra`: what each configuration has beside the rest. `peers`: the addresses
@@ -37,42 +34,28 @@ class Guarded(Daemons):
         users: Mapping[str, tuple[str, str]] | None = None,
         peers: Callable[[Mapping[str, int]], Mapping[str, int]] = lambda ports: ports,
     ) -> None:
-        ports = free_ports(2 * len(names))
-        self.folder = folder
-        self.peers = dict(zip(names, ports[: len(names)], strict=True))
-        self.clients = dict(zip(names, ports[len(names) :], strict=True))
-        self._known = dict(peers(self.peers))
-        self._extra = extra or {}
-        self.daemons: dict[str, Daemon] = {}
+        super().__init__(folder, names, extra=lambda _: extra or {})
+        self._known = {name: f"127.0.0.1:{port}" for name, port in peers(self.peers).items()}
+        self.start_all()
         try:
-            for name in names:
-                (folder / name).mkdir()
-                self.daemons[name] = Daemon(self.configuration(name), folder / name, ready_within=0)
             for name, daemon in self.daemons.items():
-                assert wait_until(daemon.is_ready, READY_SECONDS), daemon.stderr
-                assert wait_until(partial(self._has_joined, name), PATIENCE), daemon.stderr
+                self.until(partial(daemon.events, "node.joined", node=name))
                 daemon.forget()
-            written = self._extra.get("admin", {}).get("token_file")
+            written = (extra or {}).get("admin", {}).get("token_file")
             token = self.daemons[names[0]].token or Path(written).read_text().strip()
             enable_users(self.urls[0], users or {}, self.tls(), admin_token=token)
         except BaseException:
             self.close()
             raise
 
-    def _has_joined(self, name: str) -> bool:
-        return name in [event["node"] for event in self.daemons[name].events("node.joined")]
-
-    @property
-    def urls(self) -> list[str]:
-        """The addresses for clients."""
-        return [f"https://127.0.0.1:{port}" for port in self.clients.values()]
+    def url(self, name: str) -> str:
+        return f"https://127.0.0.1:{self.clients[name]}"
 
     def configuration(self, name: str) -> dict[str, Any]:
-        """The configuration of one balancer."""
-        base = configuration(name, self._known, self.clients[name], self.folder / name / "data")
+        file = super().configuration(name)
         tls = {**tls_files(issued(*HOSTS)), "client_auth": "optional"}
-        member = {"bind": f"127.0.0.1:{self.peers[name]}", "tls": tls}
-        return merged(merged(base, {"coordination": {"embedded": member}}), self._extra)
+        member = {"members": self._known, "bind": f"127.0.0.1:{self.peers[name]}", "tls": tls}
+        return merged(merged(file, {"coordination": {"embedded": member}}), self._extra(name))
 
     @staticmethod
     def tls(pair: Pair | None = None) -> Tls:
@@ -119,7 +102,3 @@ class Guarded(Daemons):
     def token(self, user: str = ROOT, password: str = ROOT_PASSWORD) -> str:
         """Log in and return the token."""
         return str(self.ask("/v3/auth/authenticate", {"name": user, "password": password})["token"])
-
-    def events(self, name: str) -> list[dict[str, Any]]:
-        """The events of one name that the balancers and their members have logged so far."""
-        return [event for daemon in self.daemons.values() for event in daemon.events(name)]

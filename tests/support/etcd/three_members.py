@@ -5,7 +5,7 @@ from urllib.parse import urlsplit
 
 from tests.support.cluster.coordination_etcd import Etcd
 from tests.support.cluster.coordination_own import Own
-from tests.support.cluster.three_balancers import ask
+from tests.support.cluster.three_balancers import leads
 from tests.support.daemons.daemon import wait_until
 from tests.support.etcd.etcd_versions import require_etcd
 
@@ -22,14 +22,9 @@ def kill_leader(members: Own | Etcd) -> int:
     leaders: list[int] = []
 
     def found() -> list[int]:
-        leaders.extend(number for number, url in enumerate(members.urls) if _leads(url))
+        leaders.extend(number for number, url in enumerate(members.urls) if leads(urlsplit(url).port or 0))
         return leaders
 
     assert wait_until(found, PATIENCE), "no member leads"
     members.kill(leaders[0])
     return leaders[0]
-
-
-def _leads(url: str) -> bool:
-    status = ask(urlsplit(url).port or 0, "/v3/maintenance/status", {})
-    return status is not None and status.get("leader") == status["header"]["member_id"]
