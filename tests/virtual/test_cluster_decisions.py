@@ -1,12 +1,14 @@
 """Drains, weights, blocks and deployments at three balancers that run together."""
 
 from collections import Counter
+from types import SimpleNamespace
 
 import pytest
 
+from balancer.cli import drain
 from tests.support.virtual.backends import Reply
 from tests.support.virtual.daemon import CLIENT
-from tests.support.virtual.deploying import BLUE, GREEN, file
+from tests.support.virtual.deploying import BLUE, GREEN, Terminal, file
 from tests.support.virtual.fleet import Fleet, Machine
 
 A, B = f"name: a, address: {BLUE}", f"name: b, address: {GREEN}"
@@ -175,3 +177,36 @@ def test_a_balancer_that_was_cut_off_or_stopped_catches_up(fleet):
         with fleet.machine("n3", site(A, B)) as third:
             first.virtual.advance(10)
             assert states([first, second, third]) == {(1, True)}
+
+
+def test_a_drain_waits_for_the_requests_of_all_balancers(three, monkeypatch):
+    first, second, _ = three
+    monkeypatch.setattr(drain, "time", SimpleNamespace(sleep=first.virtual.advance))
+    second.virtual.backend(BLUE).reply = Reply(after=20)
+    calls = [second.virtual.begin() for _ in range(4)]
+    early = first.command("drain", "app", "a", "--cluster", "--wait", "--timeout", "3")
+    assert (early.exit_code, "2 of them at balancer n2" in early.stderr) == (1, True), early.output
+    assert "nothing is in flight any more" in first.done("drain", "app", "a", "--cluster", "--wait")
+    assert [call.status for call in calls] == [200] * 4
+
+
+def test_a_restarted_balancer_applies_saved_decisions_before_the_cluster_answers(fleet):
+    with fleet.machines(site(A, B)) as machines:
+        machines[1].done("drain", "app", "a", "--cluster")
+        machines[1].done("weight", "app", "b", "7", "--cluster")
+        assert states(machines) == {(1, True)}
+    with fleet.machine("n3", site(A, B), is_cut_off=True) as alone:
+        assert served(alone) == {"b": 20}
+        assert (backend(alone)["drained_by"], backend(alone, "b")["weight"]) == (["cluster"], 7)
+        alone.wire.mend()
+        alone.virtual.advance(10)
+        alone.done("undrain", "app", "a", "--cluster")
+        assert states([alone]) == {(1, False)}
+
+
+def test_a_balancer_without_coordination_refuses_decisions_for_all_balancers(virtual, monkeypatch):
+    virtual.start(site(A, B))
+    refused = Terminal(virtual, monkeypatch).command("drain", "app", "a", "--cluster")
+    assert (refused.exit_code, refused.stdout) == (1, "")
+    assert "this balancer belongs to no cluster: its file has no `coordination`" in refused.stderr
+    assert not virtual.events("backend.drain_began")

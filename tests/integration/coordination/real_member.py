@@ -15,7 +15,7 @@ import msgspec
 
 from balancer.cluster.member import driver, member
 from balancer.daemon.member_process import member_main
-from balancer.daemon.member_process.member_messages import MemberStart
+from balancer.fleet.member.messages import MemberStart
 from balancer.transport.sockets.listening import bind_sockets
 from tests.support.cluster.admin_token import known_admin_token
 from tests.support.cluster.small_segments import use_small_segments

@@ -18,7 +18,7 @@ import pytest
 
 from tests.support.clients.steady_load import SteadyLoad
 from tests.support.cluster.coordination_etcd import Etcd
-from tests.support.cluster.three_balancers import NAMES, PATIENCE, Three, members_of
+from tests.support.cluster.three_balancers import PATIENCE, TOKEN, Three, members_of
 from tests.support.daemons.daemon import Daemon, wait_until
 from tests.support.daemons.pausing import pause, resume
 from tests.support.daemons.scripted import Message, Origin, Talk, ok
@@ -26,7 +26,6 @@ from tests.support.daemons.upgrades import UPGRADE_SECONDS
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
 
-TOKEN = "0123456789abcdef" * 2  # `deploy --cluster` needs one
 FIELDS = {"Content-Type": "application/json", "Authorization": f"Bearer {TOKEN}"}
 
 
@@ -183,8 +182,7 @@ def test_a_change_at_one_balancer_applies_to_all_and_no_request_fails(three: Thr
 
 
 @pytest.mark.ci
-@pytest.mark.parametrize("upgraded", [False, True], ids=["usual", "in an upgrade"])
-def test_a_drain_waits_for_the_requests_of_all_balancers(three: Three, origins: Origins, upgraded: bool) -> None:
+def test_a_drain_waits_for_the_requests_of_a_balancer_in_an_upgrade(three: Three, origins: Origins) -> None:
     first, second, _ = three.daemons.values()
     release = threading.Event()
     held = threading.Event()
@@ -200,40 +198,15 @@ def test_a_drain_waits_for_the_requests_of_all_balancers(three: Three, origins: 
         with ThreadPoolExecutor(4) as clients:
             answers = [clients.submit(served, second, 1) for _ in range(4)]
             assert held.wait(PATIENCE)
-            if upgraded:
-                upgrade(second)
+            upgrade(second)
             early = command(first, "drain", "web", "a", "--cluster", "--wait", "--timeout", "3")
-            named = "balancer n2" if upgraded else "at balancer n2"  # the successor may not have reported yet
-            assert (early.returncode, named in early.stderr) == (1, True), early.stderr
+            assert (early.returncode, "balancer n2" in early.stderr) == (1, True), early.stderr
             release.set()
             assert "nothing is in flight any more" in done(first, "drain", "web", "a", "--cluster", "--wait")
             assert sum((each.result() for each in answers), Counter()).total() == 4
     finally:
         release.set()
         origin.fallback = usual
-
-
-def test_a_restarted_balancer_applies_saved_changes_before_the_cluster_answers(three: Three) -> None:
-    for daemon in three.daemons.values():
-        assert served(daemon)["a"]
-    done(three.daemons["n2"], "drain", "web", "a", "--cluster")
-    done(three.daemons["n2"], "weight", "web", "b", "7", "--cluster")
-    assert everywhere(three, drained=True), three.said()
-    saved = [three.folder / name / "run" / "live-changes.json" for name in NAMES]
-    assert wait_until(lambda: all(path.exists() and b'"b"' in path.read_bytes() for path in saved), PATIENCE)
-    for daemon in three.daemons.values():
-        daemon.kill()
-    alone = three.start("n3")
-    assert served(alone) == {"b": 20}, "nobody can be asked, so that it must come from the file"
-    found = of_backend(alone)
-    assert (found["drained_by"], of_backend(alone, "b")["weight"]) == (["cluster"], 7)
-    three.start("n1")
-    three.start("n2")
-    assert three.serving(), three.said()
-    assert [served(daemon) for daemon in three.daemons.values()] == [{"b": 20}] * 3
-    for name in ("a", "b"):
-        change(alone, name, weight="file", state="active", cluster=True)
-    assert everywhere(three), three.said()
 
 
 def test_without_a_quorum_shared_changes_are_refused_and_requests_are_served(three: Three) -> None:
@@ -270,17 +243,6 @@ def test_without_a_quorum_shared_changes_are_refused_and_requests_are_served(thr
     assert three.serving(), three.said()
     done(alone, "undrain", "web", "a", "--cluster")
     assert everywhere(three), three.said()
-
-
-@pytest.mark.ci
-def test_a_balancer_without_coordination_refuses_changes_for_all_balancers(
-    origins: Origins, admin: dict[str, Any], tmp_path: Path
-) -> None:
-    with Daemon({"listeners": {"web": {"bind": "127.0.0.1:0"}}, **origins.pools(""), **admin}, tmp_path) as daemon:
-        refused = command(daemon, "drain", "web", "a", "--cluster")
-        assert (refused.returncode, refused.stdout) == (1, "")
-        assert "this balancer belongs to no cluster: its file has no `coordination`" in refused.stderr
-        assert set(served(daemon)) == {"a", "b"}
 
 
 def test_shared_changes_work_with_an_etcd_too(origins: Origins, admin: dict[str, Any], tmp_path: Path) -> None:
