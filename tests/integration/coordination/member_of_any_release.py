@@ -20,6 +20,7 @@ from balancer.cluster.member import driver, member
 from balancer.cluster.member.member import MemberSettings, RunningMember
 from balancer.cluster.paxos import node as paxos
 from balancer.cluster.raft import node as raft
+from balancer.cluster.storage.storage import Storage
 from balancer.config.model import Bind, ZooKeeper
 
 
@@ -44,6 +45,8 @@ async def main(orders: dict[str, Any]) -> int:
     """Run the member until SIGTERM, and return its exit code."""
     driver.SNAPSHOT_EVERY = orders.pop("snapshot_every")
     raft.Limits = paxos.Limits = partial(Limits, kept_entries_max=10)
+    for method in (Storage.create, Storage.open):  # as in small_segments.py, which the baseline's path lacks
+        method.__kwdefaults__["segment_bytes"] = 1024 * 1024
     report_snapshots()
     sockets = [listening(orders.pop(name)) for name in ("peer", "client", "zookeeper")]
     settings = MemberSettings(**orders | {"secret": orders["secret"].encode(), "zookeeper": ZooKeeper(bind=Bind())})
