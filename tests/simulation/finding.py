@@ -1,8 +1,9 @@
 """Checks that the simulation finds a bug that a test has planted."""
 
-import pytest
+import re
 
 from tests.simulation.standings import BrokenLawError, run
+from tests.support.running.seeds import first_finding
 
 SHOWING = (6, 4, 1, 2)  # the seeds that find the most bugs
 RARE = (69, 50, 40, 38, 80, 243)  # these seeds find bugs that need many ejections or early trials
@@ -15,7 +16,14 @@ def found(*words: str, first: int = SCHEDULES[0]) -> None:
 
     The search begins with `first`, a seed that finds the bug. A change of the code can change that, so others follow.
     """
-    with pytest.raises(BrokenLawError, match="|".join(words)) as caught:
-        for seed in dict.fromkeys((first, *SCHEDULES)):
+
+    def failure(seed: int) -> str:
+        try:
             run(seed)
-    assert "replay: python -m tests.simulation.standings" in str(caught.value)
+        except BrokenLawError as error:
+            return str(error)
+        return ""
+
+    text = first_finding((first, *SCHEDULES), failure)
+    assert re.search("|".join(words), text), text or "no schedule breaks a law"
+    assert "replay: python -m tests.simulation.standings" in text

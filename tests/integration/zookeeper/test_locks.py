@@ -145,7 +145,7 @@ class SmallStore(EncryptedMembers):
 
     def start(self, name: str) -> Daemon:
         data = self.folder / name / "data"
-        data.mkdir(mode=0o700)
+        data.mkdir(mode=0o700, parents=True)
         with self._backup.open("rb") as backup:
             prepare(OsDisk(str(data)), name, backup)
         return super().start(name)

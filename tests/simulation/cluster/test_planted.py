@@ -20,6 +20,7 @@ from balancer.cluster.store.requests import LeaseRevokeRequest
 from balancer.cluster.store.snapshot import Reader
 from balancer.cluster.store.state_machine import StateMachine
 from tests.simulation.cluster.world import HistoryFailedError, play
+from tests.support.running.seeds import first_finding
 
 pytestmark = pytest.mark.ci
 
@@ -32,8 +33,7 @@ def found(*words: str, first: int = 0) -> None:
 
     The search begins with `first`, a seed that finds the bug. A change of the code can change that, so others follow.
     """
-    seeds = dict.fromkeys((first, *range(MOST)))
-    text = next(filter(None, map(failure, seeds)), "")
+    text = first_finding((first, *range(MOST)), failure)
     assert any(word in text for word in words), text or f"not found in {MOST} histories"
 
 

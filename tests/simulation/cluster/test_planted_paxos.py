@@ -16,6 +16,7 @@ from balancer.cluster.paxos.node import Node
 from balancer.cluster.paxos.state import State
 from tests.simulation.cluster.laws import BrokenLawError
 from tests.simulation.cluster.world import HistoryFailedError, play
+from tests.support.running.seeds import first_finding
 from tests.unit.cluster.engine.storm import run as storm
 
 pytestmark = pytest.mark.ci
@@ -26,14 +27,16 @@ MOST = 150
 
 def found(first: int, *words: str, history: Callable[..., object] = play) -> None:
     """Check that a history fails. The reason of the first failure from the seed `first` on must contain a word."""
-    for seed in range(first, first + MOST):
+
+    def failure(seed: int) -> str:
         try:
             history(seed, engine="paxos")
         except (HistoryFailedError, BrokenLawError) as error:
-            text = str(error)
-            assert any(word in text for word in words), text
-            return
-    pytest.fail(f"not found in {MOST} histories")
+            return str(error)
+        return ""
+
+    text = first_finding(range(first, first + MOST), failure)
+    assert any(word in text for word in words), text or f"not found in {MOST} histories"
 
 
 # ---- the rules of "Paxos Made Simple"

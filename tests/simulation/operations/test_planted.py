@@ -4,7 +4,6 @@ Each search begins with a seed that finds the bug. A change of the members' code
 seeds follow.
 """
 
-import warnings
 from collections.abc import Callable
 from typing import NamedTuple
 
@@ -21,6 +20,7 @@ from balancer.cluster.store.requests import PutRequest
 from tests.simulation.cluster.world import HistoryFailedError
 from tests.simulation.operations.world import play
 from tests.support.cluster.engines import ENGINES
+from tests.support.running.seeds import first_finding
 
 MOST = 200
 """Seeds that are tried."""
@@ -91,7 +91,9 @@ def failure(seed: int, engine: EngineName) -> str:
 def test_the_histories_find_a_planted_bug(monkeypatch: pytest.MonkeyPatch, bug: Bug, engine: EngineName) -> None:
     bug.plant(monkeypatch)
     first = bug.first[engine]
-    found = next((seed for seed in range(first, first + MOST) if bug.words in failure(seed, engine)), None)
-    assert found is not None
-    if found > first + 10:
-        warnings.warn(f"this search is slow: let {bug.plant.__name__} begin with {found} for {engine}", stacklevel=1)
+
+    def this_failure(seed: int) -> str:
+        text = failure(seed, engine)
+        return text if bug.words in text else ""
+
+    assert first_finding(range(first, first + MOST), this_failure)
