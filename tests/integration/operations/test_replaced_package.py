@@ -106,7 +106,7 @@ def test_without_a_fork_server_an_incompatible_version_is_logged_and_old_workers
         configuration(origin), folder, environ=environ, current_folder=folder, ready_within=STARTS_WITHIN
     ) as daemon:
         installation.put("2.0")
-        messages = installation.package / "daemon" / "workers" / "messages.py"
+        messages = installation.package / "daemon" / "messages" / "worker.py"
         messages.write_text(f"{messages.read_text()}\nPROTOCOL_VERSION += 1\n")
         os.kill(daemon.fork_server, signal.SIGKILL)
         os.kill(daemon.workers()[0], signal.SIGKILL)
