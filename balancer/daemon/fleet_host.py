@@ -96,7 +96,7 @@ class DaemonHost(Part):
         yield Task(Stage.SERVING, "shared configurations", self.fleet.shared.run)
 
     def problems(self) -> list[Problem]:
-        return self.fleet.rotation.problems() + self.fleet.follower.problems()
+        return [*self.fleet.rotation.problems(), *self.fleet.follower.problems(), *self.fleet.clocks.problems()]
 
     def readiness(self) -> str | None:
         return self.fleet.follower.why_not_ready()
@@ -123,7 +123,7 @@ class DaemonHost(Part):
 
     async def purge(self, missed: Callable[[str | None], Sequence[ListedPurge]], newest: str) -> bool:
         for purge in missed(self._cache.last_purge):
-            await self._cache.purge(purge, purge.by)
+            await self._cache.purge(purge, purge.by, may_be_old=self._cache.last_purge is None)
         self._cache.note_purges_up_to(newest)
         return not self._cache.has_successor
 

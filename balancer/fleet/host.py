@@ -15,8 +15,9 @@ from balancer.admin.shared_config import Replacement
 from balancer.admin.tokens import Tokens
 from balancer.config.model import Config
 from balancer.config.reading.files import Texts
+from balancer.fleet.countdowns import Countdown
 from balancer.fleet.decisions.decision import Decision
-from balancer.fleet.decisions.record import DecisionRecord
+from balancer.fleet.decisions.record import DecisionRecord, Position
 from balancer.fleet.presence.report import Report
 from balancer.fleet.values import ListedPurge
 
@@ -93,7 +94,9 @@ class Decisions(Protocol):
 
     def replacements(self, *, with_local: bool) -> dict[str, Replacement]: ...
 
-    def take(self, shared: Sequence[Decision], cluster: int) -> None: ...
+    def take(
+        self, shared: Sequence[Decision], cluster: int, position: Position, heard: Mapping[str, Countdown]
+    ) -> None: ...
 
 
 class StateFile(Protocol):

@@ -19,7 +19,7 @@ from balancer.credentials.cluster_token import Purpose
 from balancer.disk.saved_json import UnreadableJsonError, decode
 from balancer.fleet import values
 from balancer.fleet.decisions.decision import Decision
-from balancer.fleet.decisions.record import DECISIONS_MAX
+from balancer.fleet.decisions.record import DECISIONS_MAX, Position
 from balancer.fleet.decisions.stored_deployment import StoredDeployment
 from balancer.fleet.presence.report import Report
 from balancer.fleet.protection import (
@@ -146,6 +146,8 @@ SERVERS = Key("servers/NAME", values.Servers, "its servers and certificates, whi
 DRAINED = Key("drained/NAME", values.Drained, "its requests at drained backends",
               lease=ALIVE, most=NODES_MAX, is_public=True)
 LIMITS = Key("limits/NAME", values.Use, "its use of shared rate limits", lease=ALIVE, most=NODES_MAX)
+CLOCKS = Key("clocks/NAME", values.Clock, "its time, and what is left of each block and maintenance",
+             lease=ALIVE, most=NODES_MAX, size=2**19, is_optional=True)
 KNOWN = Key("known/NAME", values.Mark, "a balancer without a member", lease=24 * 3600.0, most=NODES_MAX, is_public=True)
 TOLD = Key("notify/told", values.Told, "the problems that [`notify`](notify.md#in-a-cluster) has posted")
 TURN = Key("notify/turn", bytes, "the sender's lock", lease=5.0)
@@ -160,6 +162,7 @@ CHANGES = Key("changes/POOL/BACKEND", values.Change, "a drain or weight; the nam
 DECISIONS = Key("decisions/KIND/POOL/NAME", values.Change, "a block or maintenance",
                 most=DECISIONS_MAX, size=_CHANGE_MAX)
 BACKENDS = Key("decisions/backend/POOL/NAME", values.Change, "an added backend", protection=SIGNED_BACKEND)
+POSITION = Key("decisions/position", Position, "a number that rises with each decision; it reveals a restore")
 HISTORY = Key("history/ID", values.Recorded, "an entry of [`balancer history`](scope-and-history.md#history)",
               is_optional=True)
 DEPLOYMENTS = Key("deploy/results/POOL", StoredDeployment,

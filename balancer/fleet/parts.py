@@ -73,6 +73,7 @@ class ClusterParts:
         self.told = ToldIncidents(keys)
         self.survey = Survey(link, self.nodes, self.membership)
         self.changes = ClusterDecisions(keys, decisions, self.membership.balancers, host.apply_again)
+        self.clocks = self.changes.clocks
         self.history = ClusterHistory(keys, history)
         self.drained_work = DrainedWork(keys, self.changes, host.work_at)
         self.limits = SharedLimits(keys, *limit_memory)
@@ -114,6 +115,7 @@ class ClusterParts:
             "missing balancers": self.roster.run,
             "cluster messages": self.told.run,
             "cluster changes": self.changes.run,
+            "cluster clocks": self.clocks.run,
             "cluster history": self.history.run,
             "cluster drains": self.drained_work.run,
             "cluster rate limits": self.limits.run,

@@ -14,6 +14,8 @@ from balancer.admin.decisions import Entry
 from balancer.admin.deployments import Relayed
 from balancer.admin.problems.kinds import Problem
 from balancer.admin.shared_config import Version
+from balancer.fleet.clock_reading import Reading
+from balancer.fleet.countdowns import Countdown
 from balancer.fleet.decisions.decision import Decision
 from balancer.fleet.presence.report import TEXT_MAX
 
@@ -89,6 +91,15 @@ class Change(Mark, frozen=True, kw_only=True):
     by: str = ""
     at: str = ""  # RFC 3339; with `by`, it identifies the drain in the reports of drained work
     decisions: tuple[Decision, ...] = ()
+    is_copy: bool | msgspec.UnsetType = msgspec.UNSET  # from before a restore, so no duration begins with this write
+
+
+class Clock(Mark, frozen=True, kw_only=True):
+    """`countdowns` are by the ids of decisions, and on these `clocks`. If it `asks`, all others write theirs."""
+
+    clocks: Reading
+    asks: bool = False
+    countdowns: dict[str, Countdown] = {}
 
 
 class Count(Mark, frozen=True, kw_only=True):
@@ -106,6 +117,7 @@ class Envelope(msgspec.Struct, frozen=True):
     signature: str = ""
     version: int = VERSION
     author: Author = NOBODY  # release 0.10 signs without it; a rewritten key has another version, and so is invalid
+    term: str = ""  # a signature of the key, the cluster and its term; release 0.10 has only `sent`
 
 
 class Reply(msgspec.Struct, frozen=True):

@@ -527,7 +527,17 @@ RELEASES_DIFFER = _kind(
     "Deploy one release with `balancer deploy POOL ADDRESS... --cluster`, or make the files alike. If the servers are "
     "meant to differ, give the pools different names.",
 )
-OF_OTHERS = frozenset(kind.name for kind in (BALANCER_FAILING, BALANCER_NOT_READY, BALANCER_MISSING, RELEASES_DIFFER))
+CLOCKS_MAY_DIFFER = 30.0  # seconds; no message between two balancers takes as long
+BALANCER_CLOCK = _kind(
+    "balancer_clock_differs",
+    "cluster",
+    f"A balancer's clock differs from that of the others by over {CLOCKS_MAY_DIFFER:g} s. Certificates, logins and "
+    "logs depend on it.",
+    "Synchronize the clocks with NTP.",
+)
+OF_OTHERS = frozenset(
+    kind.name for kind in (BALANCER_FAILING, BALANCER_NOT_READY, BALANCER_MISSING, RELEASES_DIFFER, BALANCER_CLOCK)
+)
 """These kinds follow from what other balancers report."""
 FILE_REFUSED = _kind(
     "file_refused",

@@ -76,7 +76,7 @@ class SharedCache:
         except ChannelError:
             return  # the worker has ended; its replacement will get a new connection
 
-    async def purge(self, purge: Purge, by: str = "") -> int:
+    async def purge(self, purge: Purge, by: str = "", *, may_be_old: bool = False) -> int:
         """Carry out a purge, and return the number of removed entries.
 
         For a purge in the whole cluster, `by` names the balancer that started it.
@@ -87,7 +87,8 @@ class SharedCache:
         entries = await store.purge(purge.test())
         if self.successor_shares_store:  # only the successor knows which URLs begin with a prefix
             store.invalidate(None if purge.prefix else forms_of(normal(purge.url.encode())))
-        log.info(events.CACHE_PURGED, url=purge.url, prefix=purge.prefix, entries=entries, by=by)
+        if entries or not may_be_old:
+            log.info(events.CACHE_PURGED, url=purge.url, prefix=purge.prefix, entries=entries, by=by)
         return entries
 
     def note_purges_up_to(self, newest: str) -> None:

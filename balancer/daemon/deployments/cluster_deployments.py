@@ -47,6 +47,7 @@ log = get_logger()
 READY_WITHIN = 5.0  # after a start without a majority, the saved state applies; an election is quicker
 JOINED_WITHIN = 30.0  # the same for a member that still has to be added; a script may wait for `/readyz` first
 FIRST_READ_WITHIN = 3.0  # for so long, a new machine leaves its clients in the backlog
+RETURN_WITHIN = 2.0  # the same for one that returns, because a maintenance may have begun meanwhile
 CAUGHT_UP_WITHIN = 30.0  # the cluster has answered already, so this is only a bound for a fault
 _LOOK_EVERY = 1.0
 _STORE_AGAIN_AFTER = 10.0  # after a failure; an etcd logs each denial
@@ -104,16 +105,19 @@ class ClusterDeployments:
     # ---- the start
 
     async def begin(self) -> None:
-        """Call this before the workers start, unless they take over from others. Only a new machine waits here."""
-        if not (await self._tokens()).full:
-            return
+        """Call this before the workers start, unless they take over from others."""
         member = self._cluster.link.member_settings
         saved = (self._state.deployment_marks, self._state.decisions, self._state.member_data_dir)
-        is_new = all(file.content is None for file in saved) and (member is None or member.join)
-        self._ready_at = monotonic() + (JOINED_WITHIN if is_new and member else READY_WITHIN)
-        if is_new:
+        has_state = any(file.content is not None for file in saved)
+        is_new = not has_state and (member is None or member.join)
+        if has_token := bool((await self._tokens()).full):
+            self._ready_at = monotonic() + (JOINED_WITHIN if is_new and member else READY_WITHIN)
+        if has_state or is_new:  # a founder has missed nothing
             with suppress(TimeoutError):
-                await asyncio.wait_for(self._caught_up.wait(), FIRST_READ_WITHIN)
+                async with asyncio.timeout(FIRST_READ_WITHIN if is_new else RETURN_WITHIN):
+                    await self._cluster.changes.until_read()
+                    if is_new and has_token:
+                        await self._caught_up.wait()
 
     async def until_caught_up(self) -> None:
         """Call this before a reload that the cluster has caused. Its pools must find their stored deployments."""

@@ -34,7 +34,7 @@ from balancer.fleet.decisions.carrying import carried_to, settled
 from balancer.fleet.decisions.decision import Decision
 from balancer.fleet.decisions.layers import Layers
 from balancer.fleet.decisions.maintained_routes import Routes
-from balancer.fleet.decisions.record import DecisionRecord
+from balancer.fleet.decisions.record import DecisionRecord, Position
 from balancer.fleet.decisions.trial import Trial
 from balancer.fleet.decisions.untold_renames import Site
 from balancer.telemetry import events
@@ -238,9 +238,12 @@ class AppliedDecisions:
         """Append local decisions. Returns a text for each inherited drain that this ends. Raises RefusedChangeError."""
         return self._change_to(self.changes.with_decisions(decisions))
 
-    def take(self, shared: Sequence[Decision], cluster: int, heard: Mapping[str, Countdown] | None = None) -> None:
+    def take(
+        self, shared: Sequence[Decision], cluster: int, position: Position, heard: Mapping[str, Countdown]
+    ) -> None:
         """Use the decisions of the cluster. If `added` changes, the caller updates these pools."""
-        self._change_to(self.changes.with_shared(shared, cluster).counted(read_clocks(), heard))
+        live = replace(self.changes.with_shared(shared, cluster), position=position)
+        self._change_to(live.counted(read_clocks(), heard))
 
     def count_down(self) -> None:
         """Call this each second while a restriction exists, because the wall clock may be set."""
@@ -397,7 +400,7 @@ class AppliedDecisions:
             _set_aside(file, error)
         copy = self._copy_of_cluster
         if copy is None:
-            return live.with_shared((), 0)
+            return replace(live.with_shared((), 0), position=Position())
         try:
             return (
                 live if is_converted or copy.content is None else old_formats.with_copy_of_cluster(live, copy.content)

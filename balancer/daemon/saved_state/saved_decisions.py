@@ -10,7 +10,7 @@ from balancer.fleet.countdowns import Countdown
 from balancer.fleet.decisions.decision import Decision
 from balancer.fleet.decisions.deployed import Deployed
 from balancer.fleet.decisions.deployment import Deployment
-from balancer.fleet.decisions.record import DecisionRecord
+from balancer.fleet.decisions.record import DecisionRecord, Position
 
 VERSION = 3
 
@@ -21,6 +21,7 @@ class _Saved(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     deployments: tuple[Deployment, ...] = ()
     deployed: tuple[Deployed, ...] = ()
     cluster: int = 0
+    position: Position = Position()
     countdowns: Mapping[str, Countdown] = {}
     clocks: Reading = Reading()
 
@@ -32,6 +33,7 @@ def to_bytes(live: DecisionRecord) -> bytes:
         deployments=tuple(live.deployments.values()),
         deployed=tuple(live.deployed.values()),
         cluster=live.cluster,
+        position=live.position,
         countdowns=live.countdowns,
         clocks=live.clocks,
     )
@@ -46,6 +48,7 @@ def from_bytes(data: bytes) -> DecisionRecord:
         deployed={each.pool: each for each in saved.deployed},
         deployments={each.pool: each for each in saved.deployments},
         cluster=saved.cluster,
+        position=saved.position,
         countdowns=saved.countdowns,
         clocks=saved.clocks,
     )

@@ -8,6 +8,7 @@ Invariant: the cluster's decisions stay in the record as the cluster has them, a
 import secrets
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import cached_property
+from typing import Annotated
 
 import msgspec
 from msgspec.structs import replace
@@ -27,6 +28,17 @@ _READING_FOR = 600.0  # seconds; after a reboot, so much more is known only from
 DECISIONS_MAX = 10_000  # of this balancer; the cluster may have as many keys
 
 
+class Position(msgspec.Struct, frozen=True):
+    """How far the decisions of a cluster have come. Unlike its id and its revisions, a restore keeps both fields."""
+
+    line: int = 0  # the id of the first cluster
+    number: Annotated[int, msgspec.Meta(ge=0, lt=2**62)] = 0
+    version: int = 1
+
+    def after(self, least: int) -> Position:
+        return replace(self, number=max(self.number + 1, least))
+
+
 class DecisionRecord(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     """Each edit returns a new object. So if a change fails, there is nothing to undo."""
 
@@ -34,6 +46,7 @@ class DecisionRecord(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     deployed: Mapping[str, Deployed] = {}  # the last finished deployment, by pool
     deployments: Mapping[str, Deployment] = {}  # under way, by pool
     cluster: int = 0  # the id of the cluster that has the shared decisions; 0 if unknown
+    position: Position = Position()  # of the shared decisions
     countdowns: Mapping[str, Countdown] = {}  # of the decisions with `until`, by id
     clocks: Reading = Reading()  # those of `countdowns`
 

@@ -37,17 +37,6 @@ def deciding(live: DecisionRecord, decisions: Sequence[Decision]) -> Write:
     return Write(touched, lambda stored: [*(each for each in stored if each.subject not in subjects), *new])
 
 
-def copying(decision: Decision) -> Write:
-    """Bring a known decision to another cluster, unless that has one of its own in force."""
-
-    def edit(stored: list[Decision]) -> list[Decision]:
-        if any(each.subject == decision.subject and each.is_on for each in stored):
-            return stored
-        return [*(each for each in stored if each.subject != decision.subject), decision]
-
-    return Write([decision], edit)
-
-
 def upkeep(
     live: DecisionRecord, earlier: Mapping[str, Decision], own_name: str, balancers: Collection[str], now: float
 ) -> Iterator[Write]:

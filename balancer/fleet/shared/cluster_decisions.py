@@ -1,7 +1,6 @@
 """Stores decisions in the cluster, and appends the cluster's decisions to this balancer's record.
 
-If another cluster answers, for example an etcd in place of the embedded cluster, the known decisions are copied to it.
-Otherwise drained backends would get traffic again.
+Before each reading and each write, `restored_store` makes sure that the store is not behind this balancer.
 
 Invariant: each write compares the revisions of its keys, so it loses no decision, and a late copy changes nothing.
 """
@@ -20,20 +19,22 @@ from balancer.admin.authors import Author
 from balancer.admin.changes import RefusedChangeError
 from balancer.clock import monotonic
 from balancer.cluster.store.errors import CoordinationError
-from balancer.cluster.store.responses import KeyValue, RangeResponse
+from balancer.cluster.store.responses import Event, KeyValue, RangeResponse, ResponseHeader
 from balancer.config.renames import Place
 from balancer.disk.saved_json import UnreadableJsonError
 from balancer.fleet.decisions import upkeep
 from balancer.fleet.decisions.decision import Decision
-from balancer.fleet.decisions.record import DECISIONS_MAX, DecisionRecord
-from balancer.fleet.decisions.shared_values import change_of, decisions_in, drain_mark, key_of
+from balancer.fleet.decisions.record import DECISIONS_MAX, DecisionRecord, Position
+from balancer.fleet.decisions.shared_values import drain_mark, key_of
 from balancer.fleet.host import Decisions
 from balancer.fleet.key_space import KeySpace, Stored, changing
-from balancer.fleet.keys import CHANGES, DECISIONS, SIGNED_BACKEND, Key, Put
+from balancer.fleet.keys import CHANGES, DECISIONS, POSITION, SIGNED_BACKEND, Put
 from balancer.fleet.link import Reached
+from balancer.fleet.presence.clocks import Clocks
 from balancer.fleet.protection import Keyring, NotSignedError
+from balancer.fleet.shared.decision_keys import decisions_at, put_at, row_of
 from balancer.fleet.shared.history_keys import history_put
-from balancer.fleet.values import Change
+from balancer.fleet.shared.restored_store import catch_up
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 
@@ -45,8 +46,8 @@ _UPKEEP_AGAIN_AFTER: Final = 5.0
 _UPKEEP_EVERY: Final = 600.0  # for decisions that expire
 
 
-class _OtherClusterError(Exception):
-    """The answer comes from another cluster than the known decisions."""
+class _UncheckedError(Exception):
+    """The keys were read again, and the store may have been restored meanwhile."""
 
 
 class ClusterDecisions:
@@ -66,10 +67,13 @@ class ClusterDecisions:
         self._update_pools = update_pools
         self._stirred = asyncio.Event()
         self._mirrors = {
-            key.prefix: keys.mirror(key, "changes", _decisions_at, self._stir) for key in (CHANGES, DECISIONS)
+            key.prefix: keys.mirror(key, "changes", decisions_at, self._stir) for key in (CHANGES, DECISIONS)
         }
-        self._clusters: dict[str, int] = {}  # from which each prefix was read
-        self._read_prefixes: set[str] = set()  # their mirrors have the keys of the present cluster
+        self.clocks = Clocks(keys, live, self._stirred.set)
+        self._newest: dict[str, int] = {}  # for each prefix that was read, the revision of its last change
+        self._following: set[str] = set()  # the prefixes whose watches run
+        self._marker = KeyValue()  # the store's position
+        self._seen = live.changes.cluster, live.changes.position  # when both watches have last run
         self._taking = asyncio.Lock()
         self._stale_pools: set[str] = set()  # their added backends have changed
         self._unsigned: set[str] = set()  # the ids that were logged
@@ -102,32 +106,57 @@ class ClusterDecisions:
             tasks.create_task(self._take_all())
             tasks.create_task(self._keep_up())
 
+    @property
+    def is_current(self) -> bool:
+        return len(self._following) == len(self._mirrors)
+
+    async def until_read(self) -> None:
+        """Wait until the decisions of the cluster apply here, each with its end."""
+        await self.is_read.wait()
+        await self.clocks.until_answered()
+
     async def _follow(self, prefix: str, reached: Reached) -> None:
         mirror = self._mirrors[prefix]
 
         def read(answer: RangeResponse) -> None:
-            if self._clusters.get(prefix, self._live.changes.cluster) not in (0, answer.header.cluster_id):
-                raise _OtherClusterError(answer.header.cluster_id)
-            self._clusters[prefix] = answer.header.cluster_id
+            if prefix in self._following or answer.header.cluster_id != cluster:
+                raise _UncheckedError
+            self._following.add(prefix)
+            self._newest[prefix] = 0
+            if prefix == DECISIONS.prefix:
+                self._marker = KeyValue()
             mirror.read(replace(answer, kvs=tuple(sorted(answer.kvs, key=lambda each: each.mod_revision))))
-            self._read_prefixes.add(prefix)
-            self._stirred.set()
+            self.clocks.notice((each for value in mirror.values.values() for each in value), are_new=False)
+            self._advance(prefix, cluster, answer.kvs)
+
+        def apply(event: Event) -> None:
+            if change := mirror.key.value_in(event.kv):
+                self.clocks.notice(change.decisions, are_new=change.is_copy is not True)
+            self._advance(prefix, cluster, [event.kv])
+            mirror.apply(event)
 
         while True:
             try:
-                await self._link.follow(prefix, read=read, apply=mirror.apply, reached=reached)
-            except _OtherClusterError as other:
-                self._read_prefixes.discard(prefix)
-                await self._copy_known(prefix)
-                self._clusters[prefix] = other.args[0]
+                cluster = (await self._catch_up()).cluster_id
+                await self._link.follow(prefix, read=read, apply=apply, reached=reached)
+            except _UncheckedError:
+                continue
+            finally:
+                self._following.discard(prefix)
 
-    async def _copy_known(self, prefix: str) -> None:
+    def _advance(self, prefix: str, cluster: int, changed: Sequence[KeyValue]) -> None:
+        for stored in changed:
+            self._newest[prefix] = max(self._newest[prefix], stored.mod_revision)
+            if stored.key == POSITION.at().encode():
+                self._marker = stored
+        if self.is_current:
+            self._seen = cluster, POSITION.value_in(self._marker) or Position()
+        self._stirred.set()
+
+    async def _catch_up(self) -> ResponseHeader:
         """Until this succeeds, the known decisions stay in use."""
-        for each in self._live.changes.decisions:
-            if each.is_shared and each.is_on and key_of(each).startswith(prefix):
-                with suppress(RefusedChangeError):  # an invalid value has no effect, and the mirror logs it
-                    if await self._write(upkeep.copying(each)):
-                        _log(each, self._live.changes, is_copied=True)
+        live = self._live.changes
+        return await catch_up(self._keys, live, partial(_log, live=live, is_copied=True))
 
     async def _take_all(self) -> None:
         self._stirred.set()  # also if this task was restarted
@@ -143,13 +172,14 @@ class ClusterDecisions:
             ring = await self._keys.keyring()
             before = self._live.changes
             known = {each.id: each for each in before.decisions if each.is_shared}
-            read = tuple(self._read_prefixes)
+            read = tuple(self._newest)
             shared = [each for each in known.values() if not key_of(each).startswith(read)]
             for prefix in read:
                 stored = (each for value in self._mirrors[prefix].values.values() for each in value)
                 shared += [each for each in stored if self._is_authentic(each, known.get(each.id), ring)]
-            is_whole = len(read) == len(self._mirrors) and len(set(self._clusters.values())) == 1
-            self._live.take(shared, self._clusters[CHANGES.prefix] if is_whole else before.cluster)
+            is_whole = len(read) == len(self._mirrors)
+            self._live.take(shared, *self._seen, self.clocks.heard)
+            self.clocks.forget_used()
             _log_changes(known, self._live.changes)
             added = before.added.items() ^ self._live.changes.added.items()
             self._stale_pools |= {pool for (pool, _), _ in added}
@@ -196,7 +226,20 @@ class ClusterDecisions:
                 if not self._live.is_on_trial and self._live.changes is live:
                     await self._write(write)
             await self._sign_again()
+            await self._mark_foreign_writes()
         return not writes and not any(each.left for each in live.decisions)
+
+    async def _mark_foreign_writes(self) -> None:
+        """Programs and the release before do not raise the position."""
+        newest = max(self._newest.values())
+
+        def edit(found: Stored) -> list[Put]:
+            marker = found[POSITION.at()]
+            return [] if marker and marker.mod_revision >= newest else [_raised(marker, self._seen[0], newest)]
+
+        if self.is_current and newest > self._marker.mod_revision:
+            await self._catch_up()
+            await self._keys.update([POSITION.at()], edit)
 
     async def _sign_again(self) -> None:
         """A new balancer must accept the known backends. Once per token, because others may still have the old one."""
@@ -217,7 +260,7 @@ class ClusterDecisions:
         if any(each.kind == "backend" and each.is_on for each in decisions) and not (await self._keys.signers()).full:
             raise RefusedChangeError("a backend for the whole cluster needs `admin.token_file`, or a cluster token")
         new = [replace(each, id=secrets.token_hex(8), by=each.by or self._link.name) for each in decisions]
-        key, name = _row_of(key_of(new[0]))
+        key, name = row_of(key_of(new[0]))
         if not self._mirrors[key.prefix].has_room_for(name):
             raise RefusedChangeError(f"the cluster has {DECISIONS_MAX:,} decisions, the limit; end some first")
         async with changing(
@@ -229,47 +272,34 @@ class ClusterDecisions:
             await self._link.read_promptly(self.is_read.wait())
             entry = [history_put(author, what)] if what else []
             await self._write(upkeep.deciding(self._live.changes, new), entry, doubts)
+        self.clocks.notice(new, are_new=True)
         await self._take()
 
     async def _write(self, write: upkeep.Write, also: Sequence[Put] = (), doubts: list[str] | None = None) -> bool:
         """Return whether the keys had to change."""
         paths = list(dict.fromkeys(map(key_of, write.touched)))
-        ring = await self._keys.keyring()
+        ring, header = await self._keys.keyring(), await self._catch_up()
+        least = 0 if doubts is None else header.revision  # after a restore, only a command overtakes what others know
 
         def edit(found: Stored) -> list[Put]:
-            stored = [each for path, kv in found.items() if kv is not None for each in _valid_decisions(path, kv)]
+            stored = [each for path in paths if (kv := found[path]) for each in _valid_decisions(path, kv)]
             wanted = write.edit(stored)
             if set(wanted) == set(stored):  # perhaps by an earlier write with an unknown outcome
                 return []
             wanted = [each if each in stored else _signed(each, ring) for each in wanted]
-            return [*(_put(path, [each for each in wanted if key_of(each) == path]) for path in paths), *also]
+            puts = [put_at(path, [each for each in wanted if key_of(each) == path]) for path in paths]
+            return [*puts, _raised(found[POSITION.at()], header.cluster_id, least), *also]
 
-        return (await self._keys.update(paths, edit, doubts)).is_written
-
-
-def _row_of(path: str) -> tuple[Key[Change], str]:
-    key = CHANGES if path.startswith(CHANGES.prefix) else DECISIONS
-    return key, path.removeprefix(key.prefix)
+        return (await self._keys.update([*paths, POSITION.at()], edit, doubts)).is_written
 
 
-def _put(path: str, decisions: Sequence[Decision]) -> Put:
-    key, name = _row_of(path)
-    return key.put(name, change_of(decisions) if decisions else None)
-
-
-def _decisions_at(stored: KeyValue) -> list[Decision] | None:
-    """Raises UnreadableJsonError."""
-    path = stored.key.decode(errors="replace")
-    key, _ = _row_of(path)
-    try:
-        return decisions_in(path, key.decode(stored)) or None
-    except ValueError as error:
-        raise UnreadableJsonError(str(error)) from None
+def _raised(marker: KeyValue | None, cluster: int, least: int) -> Put:
+    return POSITION.put("", (POSITION.value_in(marker) or Position(cluster)).after(least))
 
 
 def _valid_decisions(path: str, stored: KeyValue) -> list[Decision]:
     try:
-        return _decisions_at(stored) or []
+        return decisions_at(stored) or []
     except UnreadableJsonError as error:
         raise RefusedChangeError(
             f"the value of {path} in the cluster is not valid ({error}); nothing was changed. "

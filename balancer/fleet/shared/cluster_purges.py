@@ -33,7 +33,6 @@ class ClusterPurges:
     def __init__(self, keys: KeySpace, host: Host) -> None:
         self._keys = keys
         self._host = host
-        self._started = wall()
         self._known = keys.mirror(PURGES, "purges", _with_revision, lambda _: self._changed.set())
         self._carried_out = 0  # this balancer has carried out the purges of the list up to this revision
         self._changed, self._to_confirm = asyncio.Event(), asyncio.Event()
@@ -57,11 +56,9 @@ class ClusterPurges:
                 self._to_confirm.set()
 
     def _missed(self, listed: Purges, last: str | None) -> Sequence[ListedPurge]:
+        """After a start, `last` is None. Then all count, because the cache has little that they could remove."""
         ids = [each.id for each in listed.purges]
-        if last is None:  # the cache was empty at the start
-            missed = tuple(each for each in listed.purges if each.at >= self._started)
-        else:
-            missed = listed.purges[ids.index(last) + 1 :] if last in ids else listed.purges
+        missed = listed.purges[ids.index(last) + 1 :] if last is not None and last in ids else listed.purges
         if missed and missed == listed.purges and not listed.complete:
             return [msgspec.structs.replace(_EVERYTHING, by=missed[-1].by)]
         return missed

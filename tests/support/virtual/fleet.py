@@ -6,9 +6,17 @@ from collections.abc import Collection, Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from random import Random
+from typing import Literal
 
 import pytest
 
+from balancer.client.kv import prefix_range
+from balancer.cluster.engine.log_entry import Membership
+from balancer.cluster.member.backups import backup_of
+from balancer.cluster.member.restored_start import read_state
+from balancer.cluster.storage.backup_file import Backup
+from balancer.cluster.store.new_beginning import begin_new_cluster
+from balancer.cluster.store.responses import CLOCK_REVISIONS
 from balancer.cluster.store.state_machine import StateMachine
 from balancer.fleet import link, parts
 from tests.support.etcd import etcd_memory_service
@@ -18,6 +26,8 @@ from tests.support.virtual.processes import World
 from tests.unit.fleet.virtual_store import URL, Store
 
 TOKEN = "0123456789abcdef" * 2
+
+type Restore = Literal["embedded", "bumped etcd", "etcd"]  # an etcd keeps its id, and by default its revision
 
 
 class Machine(Terminal):
@@ -32,8 +42,9 @@ class Machine(Terminal):
         virtual.run(self._connect(patch))
 
     async def _connect(self, patch: pytest.MonkeyPatch) -> None:
-        self.client, _ = self.store.client()
+        self.client, other_wire = self.store.client()
         own, self.wire = self.store.client()
+        self.wires = self.wire, other_wire
         patch.setattr(link, "Coordination", lambda *_, **__: own)
         patch.setattr(parts, "warn_of_faults", lambda _: asyncio.sleep(0))  # a wire has no `/version`
 
@@ -71,8 +82,38 @@ class Fleet:
         self._patch = self._shared.enter_context(pytest.MonkeyPatch.context())
         self._world.loop.jump(3600 * number)
         self._patch.setattr(etcd_memory_service, "StateMachine", lambda: self._keys)
+        self._open_store(number)
+
+    def backup(self) -> bytes:
+        return b"".join(backup_of(self._keys, 1, Membership()))
+
+    def restore(self, backup: bytes, kind: Restore = "embedded") -> None:
+        """Replace the store. All connections break, and those of balancers that are cut off stay so."""
+        self._keys = read_state(Backup("backup", lambda offset, size: backup[offset : offset + size]))
+        number = next(self._starts)
+        jumps = {"embedded": CLOCK_REVISIONS.start + number * 10**10, "bumped etcd": number * 10**9, "etcd": 0}
+        begin_new_cluster(self._keys, max(1, jumps[kind] - self._keys.revision))
+        if kind == "embedded":
+            self._patch.setattr(etcd_memory_service, "IDENTITY", number)
+        old = self._store
+        old.service._look_at_leases_later = lambda: None  # type: ignore[method-assign]
+        self._open_store(number)
+        self._world.loop.call_soon(self._renew_leases)
+        for machine in self.running.values():
+            machine.store = self._store
+            for wire in machine.wires:
+                wire.lead_to(self._store.gateway)
+
+    def _open_store(self, number: int) -> None:
         self._store = Store()
         self._store._clients, self._store.service._rng = 100 * number, Random(number)  # or ids would repeat
+
+    def _renew_leases(self) -> None:
+        self._store.service._lessor.promote(self._keys.leases, self._world.loop.now, 0.0)
+        self._store.service._look_at_leases_later()
+
+    def values(self, prefix: str) -> list[bytes]:
+        return [stored.value for stored in self._keys.space.each(*prefix_range(prefix))]
 
     def _leave(self, name: str) -> None:
         self.running.pop(name, None)

@@ -127,6 +127,7 @@ def test_a_rotation_renews_each_row_of_the_table(tmp_path: Path, monkeypatch: py
     added = Key("banners/NAME", values.Mark, "the example of extending.md", protection=Signed())
     monkeypatch.setattr(keys, "TABLE", (*TABLE, added))
     lasting = [key for key in keys.TABLE if not key.lease]  # the others end before a rotation does
+    lasting.remove(keys.POSITION)  # it rises with the renewed decisions
 
     async def scenario(store: Store) -> None:
         old = store.keys("n0", token=watching(OLD))

@@ -5,6 +5,7 @@ import json
 from contextlib import asynccontextmanager
 
 import pytest
+from msgspec.structs import replace
 
 from balancer.admin.deployments import Relayed
 from balancer.admin.tokens import Tokens
@@ -98,5 +99,28 @@ def test_an_answer_without_the_signature_is_no_success() -> None:
             reply = {"version": 1, "answer": {"status": 200, "body": "{}"}, "signature": ""}
             await client.put(answer_key(obeyed[0]), json.dumps(reply))
             assert (await sending).status == 409
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("change", [{"raft_term": 2}, {"cluster_id": 7}], ids=["election", "restore"])
+@pytest.mark.parametrize("is_waiting", [True, False], ids=["its sender waits", "its sender is gone"])
+def test_an_order_from_before_an_outage_is_obeyed_only_if_it_is_sent_again(change: dict, is_waiting: bool) -> None:
+    async def scenario(store: Store) -> None:
+        links = [store.link(name) for name in ("n1", "n2")]
+        async with two_balancers(store, links=links) as (sender, _, obeyed):
+            links[1].wire.cut()
+            sending = asyncio.create_task(sender.send("n2", "web", "look"))
+            await asyncio.sleep(0.5)
+            if not is_waiting:
+                links[0].wire.cut()
+            header = store.service.header
+            store.service.header = lambda revision: replace(header(revision), **change)
+            links[1].wire.mend()
+            await asyncio.sleep(3)
+            assert len(obeyed) == is_waiting
+            links[0].wire.mend()
+            assert (await sending).status == 200
+            assert len(obeyed) == 1
 
     run(scenario)

@@ -54,6 +54,12 @@ class Wire:
         for stream in self._streams:
             stream.break_off()
 
+    def lead_to(self, gateway: Gateway) -> None:
+        """From now on, another server answers."""
+        self._gateway = gateway
+        for stream in self._streams:
+            stream.break_off()
+
     def mend(self) -> None:
         """Repair the wire. Waiting requests arrive."""
         self._whole.set()
