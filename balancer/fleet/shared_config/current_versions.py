@@ -1,14 +1,20 @@
 """The current version of each shared configuration, as this balancer has last verified it.
 
+After a restore, the store may have an earlier version than this balancer. Then it stores its own again.
+
 Invariant: a key that is missing, unsigned or damaged changes no version in use. It only becomes a complaint.
 """
 
 import asyncio
 from collections.abc import Callable, Collection, Mapping
+from contextlib import suppress
 from typing import Final
 
+from balancer.admin.shared_config import Version
 from balancer.admin.tokens import Tokens
+from balancer.client.errors import RefusedError
 from balancer.clock import monotonic
+from balancer.cluster.store.responses import JUMP_LEAST
 from balancer.config.reading.shared_parts import SECRETS
 from balancer.disk.saved_json import UnreadableJsonError
 from balancer.fleet.key_space import LOOK_EVERY, KeySpace
@@ -105,7 +111,7 @@ class CurrentVersions:
         complaints: dict[str, str] = {}
         for name in dict.fromkeys((SECRETS, *self._included(), *sorted(snapshot.histories))):
             try:
-                copy = await self._copy(name, stored.history_in(snapshot.histories.get(name)), snapshot.revision)
+                copy = await self._copy(name, stored.history_in(snapshot.histories.get(name)), snapshot)
                 complaint = "" if copy else NO_VERSION
             except UnreadableJsonError as error:
                 copy, complaint = None, f"the cluster's version is ignored, because {error}"
@@ -117,11 +123,23 @@ class CurrentVersions:
                 break
         self.copies, self.complaints, self.seen, self.seen_at = copies, complaints, snapshot, began
 
-    async def _copy(self, name: str, history: History | None, revision: int) -> Copy | None:
+    async def _copy(self, name: str, history: History | None, snapshot: Snapshot) -> Copy | None:
         if history is None:
             return None
         known = self.copies.get(name)
+        key = snapshot.histories[name]
+        if known is not None and _is_ahead(known, history[-1], snapshot.revision - key.mod_revision):
+            stored = await self.store_of(name)
+            with suppress(RefusedError):  # a full store or a narrow role must not bring the old version back
+                # The texts in between are lost. If another balancer comes first, the watch brings a new reading.
+                await stored.commit(name, (*history, known.history[-1]), known.text, previous=key)
+            return known
         if known is not None and known.history[-1].digest == history[-1].digest:
             return Copy(history, known.text)
         stored = await self.store_of(name)
-        return Copy(history, await stored.text(name, history[-1], revision))
+        return Copy(history, await stored.text(name, history[-1], snapshot.revision))
+
+
+def _is_ahead(known: Copy, stored: Version, age: int) -> bool:
+    """`age` is in revisions. If `known` does not reach back far enough, it shows the jump of a restore."""
+    return stored in known.history[:-1] or (stored.number < known.history[0].number and age >= JUMP_LEAST)

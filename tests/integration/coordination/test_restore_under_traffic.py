@@ -87,7 +87,8 @@ def test_no_request_fails_during_a_restore(tmp_path: Path, running: tuple[str, .
             shown = site.admin("n1", "/api/v1/cluster/balancers")[1]
             return '"error":""' in shown and shown.count('"state":"ready"') == len(running)
 
-        assert wait_until(lambda: have_returned() and site.words(running) == {"saved"}, PATIENCE), site.said()
+        assert wait_until(have_returned, PATIENCE), site.said()
+        assert site.words(running) == {"later" if running == NAMES else "saved"}
         site.push_word("restored")
         assert site.words(running) == {"restored"}
         assert [load.failures for load in loads] == [[]] * len(running)
