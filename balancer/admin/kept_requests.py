@@ -8,11 +8,12 @@ and reason for being kept. Refused heads and connections have room of their own,
 import heapq
 from bisect import bisect_left
 from collections import defaultdict, deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from itertools import chain, islice, zip_longest
 from operator import attrgetter
 
 import msgspec
+from msgspec.structs import replace
 
 from balancer.errors import COMPLETED, OUTCOMES
 from balancer.telemetry.failures import REFUSALS
@@ -29,12 +30,17 @@ class RequestList(msgspec.Struct, frozen=True):
     """The answer of `/api/v1/requests`.
 
     `requests` is sorted newest first. `total` is the number of requests before the limit was applied. `meanings`
-    explains each `reason`.
+    explains each `reason`. `not_asked` has the balancers whose requests are missing, each with the cause.
     """
 
     requests: list[RequestRecord]
     total: int
     meanings: dict[str, str]
+    not_asked: dict[str, str] = {}
+
+    @property
+    def gaps(self) -> list[str]:
+        return [f"balancer {name} was not asked: {cause}" for name, cause in self.not_asked.items()]
 
 
 class KeptRequests:
@@ -91,9 +97,10 @@ class KeptRequests:
             else:
                 del self._by_kind[kind]
 
-    def newest(self, limit: int, request_id: str = "") -> RequestList:
-        """Return the newest requests. With `request_id`, return only those with this id or trace id. O(requests)."""
-        found = [each for each in self if not request_id or _has_id(each, request_id)]
+    def newest(self, limit: int, request_id: str = "", client: str = "") -> RequestList:
+        """Return the newest requests, or only those with this id or trace id, or of this client. O(requests)."""
+        with_id = (each for each in self if not request_id or _has_id(each, request_id))
+        found = [each for each in with_id if not client or each.client == client]
         shown = _newest_first(_choose(found, limit))
         reasons = {each.reason for each in shown} | {attempt.reason for each in shown for attempt in each.attempts}
         known = [OUTCOMES[reason] for reason in sorted(reasons) if reason in OUTCOMES]  # another version may have more
@@ -127,7 +134,14 @@ class KeptRequests:
             text += f", the oldest from {min(times):%Y-%m-%d %H:%M:%S} UTC"
         if self._left_out:
             text += f", and had no room for {self._left_out:,} others"
-        return f"{text}. The access log can have all requests. With several balancers, ask each of them"
+        return f"{text}. The access log can have all requests"
+
+
+def merged(lists: Mapping[str, RequestList], limit: int) -> RequestList:
+    """`lists` are those of several balancers, by name."""
+    records = [replace(each, balancer=name) for name, found in lists.items() for each in found.requests]
+    meanings = {reason: text for found in lists.values() for reason, text in found.meanings.items()}
+    return RequestList(_newest_first(_choose(records, limit)), sum(found.total for found in lists.values()), meanings)
 
 
 def _newest_first(records: list[RequestRecord]) -> list[RequestRecord]:

@@ -1,6 +1,7 @@
 """Reads the parameters in the query of a request to the admin API. Each mistake raises BadRequestError."""
 
 from collections.abc import Sequence
+from ipaddress import ip_address
 from urllib.parse import parse_qs
 
 from balancer.admin.change_requests import BadRequestError
@@ -35,6 +36,16 @@ class Query:
             if choice == given:
                 return choice
         raise bad_query(f"{name} must be one of {', '.join(choices)}")
+
+    def address(self, name: str) -> str:
+        """Return an IP address as logs and records have it, or "" if the parameter is missing."""
+        if not (given := self.text(name)):
+            return ""
+        try:
+            address = ip_address(given)
+        except ValueError:
+            raise bad_query(f"{name} must be an IP address, such as 203.0.113.7") from None
+        return str(getattr(address, "ipv4_mapped", None) or address)
 
     def number(self, name: str, default: int, most: int) -> int:
         given = self.text(name, str(default))

@@ -8,7 +8,7 @@ import click
 
 from balancer.admin.kept_requests import RequestList
 from balancer.admin.problems.causes import LIMITED
-from balancer.cli.running_daemon import RunningDaemon, with_daemon_to_read
+from balancer.cli.running_daemon import RefusedError, RunningDaemon, print_notes, with_daemon_to_read
 from balancer.cli.terminal import printable
 from balancer.errors import BAD_REQUEST, COMPLETED, OUTCOMES, POOL_FULL
 from balancer.telemetry.failures import REFUSALS
@@ -40,24 +40,34 @@ _TIME_WIDTH = 10
 @click.command("why")
 @click.argument("request_id", default="", metavar="[REQUEST_ID]")
 @click.option("--limit", type=click.IntRange(1, 1000), default=20, show_default=True, help="Most requests to show.")
+@click.option("--client", default="", metavar="ADDRESS", help="Show only the requests from this IP address.")
+@click.option("--local", is_flag=True, help="Do not ask the other balancers of the cluster.")
 @click.option("--json", "as_json", is_flag=True, help="Print the daemon's answer as JSON.")
 @with_daemon_to_read
-def command(daemon: RunningDaemon, request_id: str, limit: int, as_json: bool) -> None:
+def command(daemon: RunningDaemon, request_id: str, limit: int, client: str, *, local: bool, as_json: bool) -> None:
     """Show the life of a recent request: its waits, its attempts at backends, and how it ended. The daemon keeps
     requests that failed, were retried or were slow, and requests and connections that it refused.
 
     REQUEST_ID is the X-Request-Id, as in the access log and on error pages, or the id of a trace. Without it, the
-    newest kept requests are listed.
+    newest kept requests are listed. In a cluster, all balancers are asked, and each other one adds at most 200.
 
     Exit status: 0 shown, 1 unknown id or refused, 2 no daemon reached.
     """
-    answer = daemon.ask(f"/api/v1/requests?{urlencode({'id': request_id, 'limit': limit}, errors='replace')}")
+    query = {"id": request_id, "limit": limit} | ({"client": client} if client else {})
+    path = f"/api/v1/requests?{urlencode(query, errors='replace')}"
+    try:
+        answer = daemon.ask(path if local else f"{path}&cluster=1")
+    except RefusedError as error:
+        if error.code != "bad_query":
+            raise
+        answer = daemon.ask(path)  # a daemon of the last release knows only its own requests
+    found = daemon.decoded(answer, RequestList)
+    print_notes(found.gaps)
     if as_json:
         sys.stdout.write(answer.body.decode())
         return
-    found = daemon.decoded(answer, RequestList)
     if not found.requests:
-        click.echo("no request has failed, was repeated or was slow")
+        click.echo(f"no request {f'from {printable(client)} ' if client else ''}has failed, was repeated or was slow")
     elif request_id:
         click.echo("\n\n".join("\n".join(map(printable, life(each, found.meanings))) for each in found.requests))
     else:
@@ -68,20 +78,23 @@ def command(daemon: RunningDaemon, request_id: str, limit: int, as_json: bool) -
 
 def _listed(records: Sequence[RequestRecord]) -> Iterator[str]:
     """Yield one line for each request. Ids are never cut or wrapped, because users copy them."""
-    rows = [("time (UTC)", "id", "result", "took", "request")]
+    rows: list[tuple[str, ...]] = [("time (UTC)", "balancer", "id", "result", "took", "request")]
     for each in records:
         status = each.status if each.scheme or not each.protocol else 0  # TCP has no statuses
         result = f"{status or '-'} {each.kept_as if each.reason == COMPLETED.reason else each.reason}"
-        rows.append((f"{each.time:%m-%d %H:%M:%S}", each.id, result, _span(each.duration_ms), _asked(each)))
+        time = f"{each.time:%m-%d %H:%M:%S}"
+        rows.append((time, each.balancer, each.id, result, _span(each.duration_ms), _asked(each)))
+    if not any(each.balancer for each in records):
+        rows = [(time, *rest) for time, _, *rest in rows]
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     return ("  ".join(map(str.ljust, row, widths, strict=False)).rstrip() for row in rows)
 
 
 def _asked(record: RequestRecord) -> str:
     if record.scheme:
-        return f"{record.method} {record.host}{record.path}"
+        return f"{record.method} {record.host}{record.path} from {record.client}"
     if record.protocol:
-        return f"TCP {record.host or record.listener}"
+        return f"TCP {record.host or record.listener} from {record.client}"
     request = f"{record.method} {record.path}".strip() or "connection"
     return f"{request} from {record.client}"
 
@@ -99,7 +112,8 @@ def _refusal_causes(records: Sequence[RequestRecord]) -> Iterator[str]:
 
 def life(record: RequestRecord, meanings: Mapping[str, str]) -> Iterator[str]:
     """Yield the lines about one request: what it was, and then its steps in the order of time."""
-    yield f"request {record.id}, {record.time:%Y-%m-%d %H:%M:%S}.{record.time.microsecond // 1000:03} UTC"
+    place = f", at balancer {record.balancer}" if record.balancer else ""
+    yield f"request {record.id}, {record.time:%Y-%m-%d %H:%M:%S}.{record.time.microsecond // 1000:03} UTC{place}"
     if record.scheme:
         yield f"{record.method} {record.scheme}://{record.host}{record.path} from {record.client} ({record.protocol})"
     elif not record.protocol:

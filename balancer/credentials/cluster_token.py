@@ -37,6 +37,7 @@ class Purpose(StrEnum):
     ACME = "shared certificates"
     SECRETS = "secret files"
     SHARED = "shared configurations"
+    REQUESTS = "kept requests"
     FLOATING = "floating address"
 
 

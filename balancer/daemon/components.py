@@ -143,7 +143,8 @@ class Components:
 
         def later() -> Later:
             deployments = self._deployments, self.stored_deployments
-            return Later(self.tokens, self.reloader, self.operator, self.view, self._own_report, *deployments)
+            reports = self.view, self._own_report, self._requests
+            return Later(self.tokens, self.reloader, self.operator, *reports, *deployments)
 
         host = DaemonHost(
             settings,
@@ -263,7 +264,7 @@ class Components:
         self._notifier = add(Notifier(view.survey, view.problem_view.onsets, cluster))
         self._own_report: OwnReport = add(OwnReport(view, cluster, lambda: self._certificates.served))
         add(TrafficView(view, workers.pull_counters))
-        add(RequestView(workers.pull_counters, view.kept))
+        self._requests: RequestView = add(RequestView(workers.pull_counters, view.kept, cluster))
         add(Explanations(self._generation, view.backends_of, self.standings.standing, lambda: workers.restrictions))
         add(RestrictionRequests(self.decisions, self.operator, workers, self._generation))
         paths = process_paths(lambda: self.config, lambda: view.draining) | history_paths(self.history, cluster)

@@ -8,12 +8,14 @@ from balancer.admin.authors import Author
 from balancer.admin.changes import RefusedChangeError, ReloadResult
 from balancer.admin.deployments import Relayed
 from balancer.admin.problems.kinds import Problem
+from balancer.admin.request_search import SEARCH
 from balancer.admin.tokens import Tokens
 from balancer.config.model import Config, Coordination
 from balancer.config.reading.files import Texts
 from balancer.daemon.admin.admin_view import AdminView
 from balancer.daemon.admin.operator import Operator
 from balancer.daemon.admin.own_report import OwnReport
+from balancer.daemon.admin.request_view import RequestView
 from balancer.daemon.admin.token_files import TokenFiles
 from balancer.daemon.data_plane import DataPlane
 from balancer.daemon.deployments.cluster_deployments import ClusterDeployments
@@ -52,6 +54,7 @@ class Later(NamedTuple):
     operator: Operator
     view: AdminView
     own_report: OwnReport
+    requests: RequestView
     deployments: Deployments
     stored_deployments: ClusterDeployments | None
 
@@ -119,6 +122,8 @@ class DaemonHost(Part):
         return self._later().view.work_at(pool, name)
 
     async def obey(self, pool: str, order: str, author: Author) -> Relayed:
+        if pool == SEARCH:
+            return await self._later().requests.answer_other_balancer(order)
         return await self._later().deployments.obey(pool, order, author)
 
     async def purge(self, missed: Callable[[str | None], Sequence[ListedPurge]], newest: str) -> bool:

@@ -84,6 +84,10 @@ def _spawn(command: list[str], channel: socket.socket) -> subprocess.Popen[bytes
     """The real user id changes too. Otherwise Linux would treat the start like that of a set-user-ID program."""
     with as_starter():
         return subprocess.Popen(
-            command, stdin=channel, stdout=subprocess.DEVNULL, env=python_process.environ(), user=os.geteuid(),
+            command,
+            stdin=channel.fileno(),
+            stdout=subprocess.DEVNULL,
+            env=python_process.environ(),
+            user=os.geteuid(),
             start_new_session=True,
-        )  # fmt: skip
+        )

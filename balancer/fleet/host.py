@@ -56,7 +56,7 @@ class Host(Protocol):
         """Count the requests, tunnels and kept sessions at a backend."""
 
     async def obey(self, pool: str, order: str, author: Author) -> Relayed:
-        """Carry out another balancer's order of a deployment."""
+        """Carry out another balancer's order of a deployment, or its search for requests."""
 
     async def purge(self, missed: Callable[[str | None], Sequence[ListedPurge]], newest: str) -> bool:
         """Carry out the purges that were `missed` since the cache's last one. Returns False if a successor does so."""

@@ -168,7 +168,7 @@ HISTORY = Key("history/ID", values.Recorded, "an entry of [`balancer history`](s
 DEPLOYMENTS = Key("deploy/results/POOL", StoredDeployment,
                   "the last [deployment](deployments.md#deployments-in-a-cluster)",
                   is_optional=True, protection=Signed())
-ORDERS = Key("deploy/orders/NAME/ID", values.Envelope, "an order of a deployment or push", lease=STALL_MAX,
+ORDERS = Key("deploy/orders/NAME/ID", values.Envelope, "an order of `deploy`, `config push` or `why`", lease=STALL_MAX,
              protection=SignedFields(values.Envelope, ("pool", "order", "sent"), covers_write=True))
 ANSWERS = Key("deploy/answers/ID", values.Reply, "its answer", lease=STALL_MAX,
               protection=SignedFields(values.Reply, ("answer",)))  # signed for the key of its order

@@ -89,6 +89,7 @@ class RequestRecord(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     waits: tuple[Wait, ...] = ()
     attempts: tuple[AttemptRecord, ...] = ()
     trace: Trace | None = None
+    balancer: str = ""  # its name, in an answer for a whole cluster
 
 
 class Recorded(msgspec.Struct, frozen=True):
