@@ -73,7 +73,7 @@ NAMES = ("app", "checked", "adaptive")
 
 async def _by_full_reload(self: Reloader, pools: Sequence[Pool], edit: Edit | None = None) -> ReloadResult:
     if edit is not None:
-        self._gatherer.live.changes = edit(self._gatherer.live.changes, self._as_read)
+        self._gatherer.decisions.changes = edit(self._gatherer.decisions.changes, self._as_read)
     return await self._reapply(self.generation.files)
 
 

@@ -43,28 +43,28 @@ class RestrictionRequests(Part):
     """`generation()` returns the generation in use."""
 
     def __init__(
-        self, live: AppliedDecisions, operator: Operator, workers: Workers, generation: Callable[[], Prepare]
+        self, decisions: AppliedDecisions, operator: Operator, workers: Workers, generation: Callable[[], Prepare]
     ) -> None:
-        self._live = live
+        self._decisions = decisions
         self._operator = operator
         self._workers = workers
         self._generation = generation
         self._networks: dict[str, str] = {}  # of the blocks in force, by name; parsing all again would be slow
         self._clock_check: asyncio.TimerHandle | None = None
         self.paths = {PATH: {**reading(self._list), "POST": self._obey}}
-        live.on_restrictions(self._publish)
+        decisions.on_restrictions(self._publish)
         self._publish()
 
     def _publish(self) -> None:
         for words in self._run_out():
             log.info(events.RESTRICTION_ENDED, decision=words)
         blocks, routes, networks = {}, {}, {}
-        live = self._live.changes
-        restrictions = live.restrictions(0.0)
+        record = self._decisions.changes
+        restrictions = record.restrictions(0.0)
         if restrictions and self._clock_check is None:
             self._clock_check = asyncio.get_running_loop().call_later(_CLOCK_CHECK, self._check_clock)
         for each in restrictions:
-            end = live.countdowns[each.id].end(live.clocks) if each.id in live.countdowns else math.inf
+            end = record.countdowns[each.id].end(record.clocks) if each.id in record.countdowns else math.inf
             if end <= monotonic():
                 continue
             if each.kind == "maintenance":
@@ -78,9 +78,9 @@ class RestrictionRequests(Part):
 
     def _check_clock(self) -> None:
         self._clock_check = None
-        if self._live.changes.restrictions(0.0):
+        if self._decisions.changes.restrictions(0.0):
             self._clock_check = asyncio.get_running_loop().call_later(_CLOCK_CHECK, self._check_clock)
-            self._live.count_down()
+            self._decisions.count_down()
         if self._run_out():
             self._publish()
 
@@ -90,8 +90,8 @@ class RestrictionRequests(Part):
         return [f"the {kind} of {name}" for kind, each in ends.items() for name, end in each.items() if end <= now]
 
     async def _list(self, request: Request) -> Response:
-        self._live.count_down()
-        in_force = self._live.changes.restrictions(wall())
+        self._decisions.count_down()
+        in_force = self._decisions.changes.restrictions(wall())
         return json_response({"restrictions": [_decided(each, each.is_shared, []) for each in in_force]})
 
     async def _obey(self, request: Request) -> Response:
@@ -101,10 +101,10 @@ class RestrictionRequests(Part):
             decision = Decision(kind=order.kind, name=name, until=_end_of(order), is_on=not order.end)
         except ValueError as error:
             raise BadRequestError(400, "bad_body", str(error)) from None
-        self._live.count_down()
+        self._decisions.count_down()
         self._check(order, name)
-        if order.kind == "maintenance" and not order.end and self._live.routes:
-            decision = replace(decision, route=self._live.routes.mark(name))
+        if order.kind == "maintenance" and not order.end and self._decisions.routes:
+            decision = replace(decision, route=self._decisions.routes.mark(name))
         outcome = await self._operator.decide(decision, everywhere=order.everywhere, author=author_of(request))
         self._publish()
         if not outcome.everywhere:  # the cluster's part logs the others
@@ -117,7 +117,7 @@ class RestrictionRequests(Part):
         return json_response(_decided(decision, outcome.everywhere, outcome.notes + notes))
 
     def _check(self, order: Order, name: str) -> None:
-        in_force = [each.name for each in self._live.changes.restrictions(wall()) if each.kind == order.kind]
+        in_force = [each.name for each in self._decisions.changes.restrictions(wall()) if each.kind == order.kind]
         if name in in_force:
             return
         if order.end:

@@ -52,7 +52,7 @@ class Applier:
         sockets: ListeningSockets,
         slots: SharedMemorySlots,
         health: HealthChecks,
-        live: AppliedDecisions,
+        decisions: AppliedDecisions,
         sessions: SessionHistory,
         configure: Callable[[Prepare], Iterator[None]],
         configure_pools: Callable[[Prepare, Prepare], Iterator[None]],
@@ -61,7 +61,7 @@ class Applier:
         self._sockets = sockets
         self._slots = slots
         self._health = health
-        self._live = live
+        self._decisions = decisions
         self._sessions = sessions
         self._configure = configure
         self._configure_pools = configure_pools
@@ -98,21 +98,21 @@ class Applier:
         self._generation = Generation(first)
         for _ in self._configure(first):
             pass
-        self._live.use(target.live)
+        self._decisions.use(target.decisions)
 
     async def apply(self, plan: ReloadPlan, *, is_reload: bool) -> None:
         """Raises NotUsableError. A missing log holds back only a reload, and no renewed certificate or container."""
         if plan.changes:
             await self._switch(plan, is_reload=is_reload)
         else:
-            self._live.use(plan.target.live)
+            self._decisions.use(plan.target.decisions)
 
     async def apply_pools(self, old: Prepare, target: Target, changes: Sequence[str]) -> None:
         """Like `apply`. `target` replaces the part `old`."""
         if changes:
             await self._switch_pools(old, target)
         else:
-            self._live.update_pools(target.live, target.config)
+            self._decisions.update_pools(target.decisions, target.config)
 
     async def replace_networks(self, files: dict[str, bytes]) -> None:
         """This needs only one phase, because a worker has nothing to prepare or refuse."""
@@ -154,7 +154,7 @@ class Applier:
                     use_root_paths(target.config.root_paths)
                     for _ in use:
                         await asyncio.sleep(0)
-                    self._live.use(target.live)  # before the Commit, so that a drain has no gap
+                    self._decisions.use(target.decisions)  # before the Commit, so that a drain has no gap
                     await two_phase_commit.commit(workers, generation)
                     await self._workers.lending.switch(sockets)
                     await self._workers.resize(plan.worker_slots)
@@ -183,7 +183,7 @@ class Applier:
 
     def _use_edited_pools(self, old: Prepare, new: Prepare) -> Iterator[None]:
         yield from self._use_pools(old, new)
-        self._live.configure(self.in_use.table.config)
+        self._decisions.configure(self.in_use.table.config)
 
     def _use_pools(self, old: Prepare, new: Prepare) -> Iterator[None]:
         self.in_use.update(new)
@@ -212,7 +212,7 @@ class Applier:
                 opened.enter_context(vital("reload"))
                 for _ in self._use_pools(old, new):
                     await asyncio.sleep(0)
-                self._live.update_pools(target.live, target.config)
+                self._decisions.update_pools(target.decisions, target.config)
                 await self._pool_commits.commit(workers, message, prepared)
 
 

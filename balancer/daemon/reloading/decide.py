@@ -14,7 +14,7 @@ from balancer.daemon.part import NotUsableError
 from balancer.daemon.reloading import emptied_pools, lost_sessions
 from balancer.daemon.reloading.inputs import Inputs
 from balancer.daemon.reloading.plan import ReloadPlan, Target, changes_in_words, pools_to_replace, renames_of
-from balancer.daemon.saved_state.applied_decisions import LivePlan
+from balancer.daemon.saved_state.applied_decisions import DecisionsPlan
 from balancer.daemon.sources.found_backends import Listing
 from balancer.daemon.workers.backend_slots import Resolution
 from balancer.daemon.workers.listening_sockets import SocketPlan
@@ -33,7 +33,7 @@ class Room(NamedTuple):
 
 def decide(in_use: Prepare, inputs: Inputs, room: Room) -> ReloadPlan:
     """Raises NotUsableError."""
-    if inputs.cause.reads_file and inputs.live.may_refuse and (refusals := _untold_renames(in_use, inputs)):
+    if inputs.cause.reads_file and inputs.decisions.may_refuse and (refusals := _untold_renames(in_use, inputs)):
         raise NotUsableError(*refusals)
     target = target_of(inputs, room)
     renames = renames_of(in_use, target) if inputs.cause.reads_file else NO_RENAMES
@@ -45,9 +45,9 @@ def decide(in_use: Prepare, inputs: Inputs, room: Room) -> ReloadPlan:
     warnings = list(inputs.file.warnings)
     if inputs.listings is not None:
         _refuse_emptied_pools(in_use, target, inputs.listings)
-        warnings += emptied_pools.warnings(inputs.listings) + silent_servers(target.live.kept)
-        warnings += inherited_drains.warnings(target.live.before, target.live.kept)
-        warnings += revived_servers(target.live.kept, in_use.config, target.config)
+        warnings += emptied_pools.warnings(inputs.listings) + silent_servers(target.decisions.kept)
+        warnings += inherited_drains.warnings(target.decisions.before, target.decisions.kept)
+        warnings += revived_servers(target.decisions.kept, in_use.config, target.config)
         warnings += lost_sessions.at_other_balancers(target.config, renames)
     losses = lost_sessions.warnings(in_use, target, renames, inputs.file.files, inputs.slots_with_sessions)
     sockets = room.sockets(target.config)
@@ -59,19 +59,19 @@ def decide(in_use: Prepare, inputs: Inputs, room: Room) -> ReloadPlan:
 
 
 def target_of(inputs: Inputs, room: Room) -> Target:
-    config, resolution = room.fitting(inputs.wanted, inputs.resolution, _optional(inputs.live))
-    return Target(inputs.file.config, inputs.extended, inputs.live, config, resolution)
+    config, resolution = room.fitting(inputs.wanted, inputs.resolution, _optional(inputs.decisions))
+    return Target(inputs.file.config, inputs.extended, inputs.decisions, config, resolution)
 
 
 def _untold_renames(in_use: Prepare, inputs: Inputs) -> list[str]:
-    live = inputs.live
-    if live.refusals or live.before.placed.keys() <= live.kept.placed.keys() or live.discard:
-        return list(live.refusals)
+    decisions = inputs.decisions
+    if decisions.refusals or decisions.before.placed.keys() <= decisions.kept.placed.keys() or decisions.discard:
+        return list(decisions.refusals)
     old: dict[Place, list[Address]] = {}
     for each in in_use.backends:
         old.setdefault((each.pool, each.name), []).append(each.address)
-    after = Site(live.kept, {pool.name: pool for pool in live.file.pools})
-    return list(untold_spellings(live.before, after, old, inputs.resolution.addresses))
+    after = Site(decisions.kept, {pool.name: pool for pool in decisions.file.pools})
+    return list(untold_spellings(decisions.before, after, old, inputs.resolution.addresses))
 
 
 def _refuse_emptied_pools(in_use: Prepare, target: Target, listings: Mapping[str, Listing]) -> None:
@@ -82,9 +82,9 @@ def _refuse_emptied_pools(in_use: Prepare, target: Target, listings: Mapping[str
         raise NotUsableError(*problems)
 
 
-def _optional(live: LivePlan) -> frozenset[tuple[str, str]]:
+def _optional(decisions: DecisionsPlan) -> frozenset[tuple[str, str]]:
     """Return the backends that are left out if no slot is free."""
-    return live.registered | _of_services(live.config) | _of_containers(live.config)
+    return decisions.registered | _of_services(decisions.config) | _of_containers(decisions.config)
 
 
 def _of_services(config: Config) -> frozenset[tuple[str, str]]:

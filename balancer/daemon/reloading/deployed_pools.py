@@ -25,30 +25,30 @@ class DeployedPools:
     health: HealthChecks
     files: Mapping[str, bytes]  # for health checks with TLS
 
-    async def review(self, live: DecisionRecord, file: Config) -> Review:
-        """`live` is already carried to `file`."""
-        answering: dict[str, Collection[Address]] = dict.fromkeys(live.deployed, ())
-        answering |= await self._ask_contested(live, file)
+    async def review(self, record: DecisionRecord, file: Config) -> Review:
+        """`record` is already carried to `file`."""
+        answering: dict[str, Collection[Address]] = dict.fromkeys(record.deployed, ())
+        answering |= await self._ask_contested(record, file)
         return partial(DecisionRecord.reviewed, answering=answering)
 
-    async def end_of_guards(self, live: DecisionRecord, part: Config) -> Review | None:
+    async def end_of_guards(self, record: DecisionRecord, part: Config) -> Review | None:
         """Ask again for pools whose deployment holds back the file. Returns None if all guards stay.
 
         If no server answers at all, the deployed ones may just restart, and the file has nothing better.
         """
-        answers = await self._ask_contested(live, part)
+        answers = await self._ask_contested(record, part)
         answering = {pool: addresses for pool, addresses in answers.items() if addresses}
-        after = live.reviewed(part, answering)
+        after = record.reviewed(part, answering)
         if all(after.deployed[pool].in_use for pool in answering):
             return None
         # After a reload or a deployment in between, the answers would be about other servers.
-        return lambda now, file: now.reviewed(file, answering) if now is live else now
+        return lambda now, file: now.reviewed(file, answering) if now is record else now
 
     async def any_runs(self, pool: Pool, entries: tuple[Backend, ...], file: Config) -> bool:
         return bool(await self._answering(replace(pool, backends=()), entries, file))
 
-    async def _ask_contested(self, live: DecisionRecord, file: Config) -> dict[str, set[Address]]:
-        records = live.deployed
+    async def _ask_contested(self, record: DecisionRecord, file: Config) -> dict[str, set[Address]]:
+        records = record.deployed
         contested = [pool for pool in file.pools if pool.name in records and records[pool.name].is_contested(pool)]
         answers = await asyncio.gather(
             *(self._answering(pool, records[pool.name].backends, file) for pool in contested)

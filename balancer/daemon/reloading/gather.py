@@ -21,7 +21,7 @@ from balancer.daemon.part import NotUsableError
 from balancer.daemon.reloading.deployed_pools import DeployedPools
 from balancer.daemon.reloading.inputs import Cause, Change, Inputs, Proposal
 from balancer.daemon.reloading.plan import Target
-from balancer.daemon.saved_state.applied_decisions import AppliedDecisions, Edit, LivePlan
+from balancer.daemon.saved_state.applied_decisions import AppliedDecisions, DecisionsPlan, Edit
 from balancer.daemon.sources.all_sources import AllSources
 from balancer.daemon.sources.names.backend_names import TIMEOUT
 from balancer.daemon.workers.backend_slots import Resolution
@@ -37,7 +37,7 @@ class Gatherer:
     loader: Loader
     functions: Functions
     sources: AllSources
-    live: AppliedDecisions
+    decisions: AppliedDecisions
     health: HealthChecks
     certificates: AutomaticCertificates
     session_secret: SessionSecret
@@ -53,7 +53,7 @@ class Gatherer:
         """Raises NotUsableError. Call `settle` in any case."""
         file = await self._with_functions(file, may_fail=False)
         # Names come first, because they may take seconds, in which a list of pods would become stale.
-        names = await self.sources.names.prefetch(file.config, self._with_live_backends)
+        names = await self.sources.names.prefetch(file.config, self._with_decided_backends)
         return Proposal(file, names, await self.sources.prepare(file.config))
 
     async def propose_first(self, file: GoodConfig, *, is_upgrade: bool) -> Proposal:
@@ -71,19 +71,19 @@ class Gatherer:
             raise NotUsableError(*problems)
         return msgspec.structs.replace(file, files=file.files | sockets, warnings=(*file.warnings, *warnings))
 
-    def _with_live_backends(self, config: Config) -> Config:
-        return self.live.plan(config).config
+    def _with_decided_backends(self, config: Config) -> Config:
+        return self.decisions.plan(config).config
 
     async def gather(self, change: Change, proposal: Proposal) -> Inputs:
         """Raises NotUsableError, and the exceptions of the change's `edit`."""
         extended = await self.sources.containers.extend(proposal.file.config)
         if change.cause is Cause.COMPARISON:
-            live = self.live.plan(self.sources.names.expanded(extended), discard=change.discard_live)
+            decisions = self.decisions.plan(self.sources.names.expanded(extended), discard=change.discard_live)
             resolution = Resolution({})
         else:
-            live, resolution = await self._look_up(change, extended, proposal)
+            decisions, resolution = await self._look_up(change, extended, proposal)
         await asyncio.sleep(0)  # with a large configuration, each step takes tens of milliseconds
-        wanted = await self.certificates.expand(live.config)
+        wanted = await self.certificates.expand(decisions.config)
         files = proposal.file.files | self.certificates.files(wanted)
         if not change.cause.is_dry:
             files |= self.session_secret.files(wanted)
@@ -92,42 +92,42 @@ class Gatherer:
             cause=change.cause,
             file=msgspec.structs.replace(proposal.file, files=files),
             extended=extended,
-            live=live,
+            decisions=decisions,
             wanted=wanted,
             resolution=resolution,
             listings=proposal.listings,
-            slots_with_sessions=self.live.slots_with_sessions() if is_reload else frozenset(),
+            slots_with_sessions=self.decisions.slots_with_sessions() if is_reload else frozenset(),
         )
 
-    async def _look_up(self, change: Change, config: Config, proposal: Proposal) -> tuple[LivePlan, Resolution]:
-        """The live changes are planned here, because they say which servers and names must be asked."""
+    async def _look_up(self, change: Change, config: Config, proposal: Proposal) -> tuple[DecisionsPlan, Resolution]:
+        """The decisions are planned here, because they say which servers and names must be asked."""
         cause = change.cause
         fetched = proposal.names
         again = cause is Cause.START
         keep = not cause.is_dry
         timeout = TIMEOUT if again else NEW_NAME_TIMEOUT
         expanded = await self.sources.names.expand(config, again=again, keep=keep, timeout=timeout, fetched=fetched)
-        live = self.live.plan(expanded, discard=change.discard_live, edit=change.edit)
-        if cause.reads_file and live.kept.deployed:
+        decisions = self.decisions.plan(expanded, discard=change.discard_live, edit=change.edit)
+        if cause.reads_file and decisions.kept.deployed:
             review = await DeployedPools(self.sources.names, self.health, proposal.file.files).review(
-                live.kept, live.file
+                decisions.kept, decisions.file
             )
-            live = self.live.plan(expanded, review=review, edit=change.edit)
-        return live, await self.sources.names.resolve(
-            live.config, again=again, keep=keep, timeout=timeout, fetched=fetched
+            decisions = self.decisions.plan(expanded, review=review, edit=change.edit)
+        return decisions, await self.sources.names.resolve(
+            decisions.config, again=again, keep=keep, timeout=timeout, fetched=fetched
         )
 
     async def gather_pools(self, part: Config, edit: Edit | None) -> Inputs:
         """Like `gather`, in O(backends of `part`)."""
         expanded = await self.sources.names.expand(part, again=False, timeout=NEW_NAME_TIMEOUT)
-        live = self.live.plan(expanded, edit=edit, is_part=True)
-        resolution = await self.sources.names.resolve(live.config, again=False, timeout=NEW_NAME_TIMEOUT)
+        decisions = self.decisions.plan(expanded, edit=edit, is_part=True)
+        resolution = await self.sources.names.resolve(decisions.config, again=False, timeout=NEW_NAME_TIMEOUT)
         return Inputs(
             cause=Cause.REAPPLY,
             file=GoodConfig(part),
             extended=part,
-            live=live,
-            wanted=live.config,
+            decisions=decisions,
+            wanted=decisions.config,
             resolution=resolution,
         )
 

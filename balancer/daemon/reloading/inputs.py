@@ -8,7 +8,7 @@ import msgspec
 
 from balancer.config.model import Config
 from balancer.daemon.loading.loader_messages import GoodConfig
-from balancer.daemon.saved_state.applied_decisions import Edit, LivePlan
+from balancer.daemon.saved_state.applied_decisions import DecisionsPlan, Edit
 from balancer.daemon.sources.found_backends import Listing
 from balancer.daemon.sources.names.backend_names import Prefetched
 from balancer.daemon.workers.backend_slots import Resolution
@@ -53,8 +53,8 @@ class Inputs(msgspec.Struct, frozen=True, kw_only=True):
     cause: Cause
     file: GoodConfig  # its `files` have all that workers need, also automatic certificates and the cookies' secret
     extended: Config  # the file with the routes and pools of containers
-    live: LivePlan
-    wanted: Config  # `live.config` with the automatic certificates
+    decisions: DecisionsPlan
+    wanted: Config  # `decisions.config` with the automatic certificates
     resolution: Resolution
     listings: Mapping[str, Listing] | None = None
     slots_with_sessions: frozenset[int] = frozenset()  # only for a reload and its dry run

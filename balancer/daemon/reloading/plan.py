@@ -22,7 +22,7 @@ from balancer.daemon.loading.tls_files import named_files, tls_files
 from balancer.daemon.loading.worker_files import error_pages, passwords, session_secrets
 from balancer.daemon.messages.worker import Prepare
 from balancer.daemon.part import NotUsableError
-from balancer.daemon.saved_state.applied_decisions import LivePlan
+from balancer.daemon.saved_state.applied_decisions import DecisionsPlan
 from balancer.daemon.workers.backend_slots import Address, Resolution, is_name
 from balancer.daemon.workers.listening_sockets import SocketPlan
 
@@ -36,8 +36,8 @@ class Target(msgspec.Struct, frozen=True):
     """The configuration of the file."""
     extended: Config
     """`as_read` with the routes and pools of containers."""
-    live: LivePlan
-    """The plan for the live settings: which of them stay in effect, and which end."""
+    decisions: DecisionsPlan
+    """Which decisions stay in effect, and which end."""
     config: Config
     """The configuration to use: `extended` plus the backends of SRV records, sources and operators. If the
     shared memory has no room for all of these added backends, some are left out.
@@ -48,7 +48,7 @@ class Target(msgspec.Struct, frozen=True):
     @property
     def incomplete(self) -> set[str]:
         """The pools in which backends are left out."""
-        pairs = zip(self.live.config.pools, self.config.pools, strict=True)
+        pairs = zip(self.decisions.config.pools, self.config.pools, strict=True)
         return {used.name for wanted, used in pairs if len(used.backends) < len(wanted.backends)}
 
 
@@ -78,7 +78,7 @@ class ReloadPlan(msgspec.Struct, frozen=True):
 
     @property
     def words(self) -> list[str]:
-        return [*self.changes, *self.target.live.ended]
+        return [*self.changes, *self.target.decisions.ended]
 
 
 def renames_of(old: Prepare, target: Target) -> Renames:

@@ -32,7 +32,7 @@ from balancer.daemon.reloading.gather import Gatherer
 from balancer.daemon.reloading.generation import Generation
 from balancer.daemon.reloading.inputs import Cause, Change, Proposal
 from balancer.daemon.reloading.plan import Target, pool_changes_in_words
-from balancer.daemon.saved_state.applied_decisions import Edit, LivePlan
+from balancer.daemon.saved_state.applied_decisions import DecisionsPlan, Edit
 from balancer.daemon.secret_files import use_secrets
 from balancer.daemon.workers.backend_slots import is_name
 from balancer.telemetry import events
@@ -197,7 +197,7 @@ class Reloader:
     async def update_pools(self, names: Collection[str], *, edit: Edit | None = None) -> ReloadResult:
         """Like `reapply`, if only the backends of these pools may have changed. O(their backends).
 
-        `edit` changes their live settings as an operator asked. Its exceptions are passed on to the caller. With
+        `edit` changes the decisions about them as an operator asked. Its exceptions are passed on to the caller. With
         `edit`, an unknown pool raises UnknownBackendError.
         """
         async with self._one_at_a_time:
@@ -290,7 +290,7 @@ class Reloader:
         plan = decide(self.generation, inputs, self._applier.room)
         await asyncio.sleep(0)  # with a large configuration, each step takes tens of milliseconds
         if change.cause.is_dry:
-            overrides = self._overrides(plan.target.live)
+            overrides = self._overrides(plan.target.decisions)
             return ReloadResult(True, self.in_use.number, plan.words, list(plan.warnings), overrides)
         await self._applier.apply(plan, is_reload=change.cause is Cause.RELOAD)
         self._log_change(plan.words, began)
@@ -324,7 +324,7 @@ class Reloader:
         self._extended.update(pools)
         self._incomplete = target.incomplete
         self._gatherer.sources.names.update_pools(target.config, target.resolution)
-        words += target.live.ended
+        words += target.decisions.ended
         self._log_change(words, began)
         return ReloadResult(True, self.in_use.number, words, [])
 
@@ -345,8 +345,8 @@ class Reloader:
         self._log_overrides()
         self._on_result(result)
 
-    def _overrides(self, plan: LivePlan | None = None) -> list[Override]:
-        return [each for each in self._gatherer.live.overrides(plan) if each.differs]
+    def _overrides(self, plan: DecisionsPlan | None = None) -> list[Override]:
+        return [each for each in self._gatherer.decisions.overrides(plan) if each.differs]
 
     @contained("reload")
     def _log_overrides(self) -> None:

@@ -56,7 +56,7 @@ class Registered(Protocol):
         """Return `file` with the registered backends added. In each pool, they come after the backends of the file."""
 
 
-class LivePlan(msgspec.Struct, frozen=True, kw_only=True):
+class DecisionsPlan(msgspec.Struct, frozen=True, kw_only=True):
     """What happens to the record when another configuration, or a part of it, comes into use."""
 
     file: Config  # with the backends that have registered themselves
@@ -113,7 +113,7 @@ class AppliedDecisions:
         edit: Edit | None = None,
         review: Review | None = None,
         is_part: bool = False,
-    ) -> LivePlan:
+    ) -> DecisionsPlan:
         """Decide what stays in effect with `file`. This changes nothing. With `is_part`, all other pools stay."""
         extended = file if self._registrations is None else self._registrations.extend(file)
         registered = _further(file, extended)
@@ -128,7 +128,7 @@ class AppliedDecisions:
         edit: Edit | None,
         review: Review | None,
         is_part: bool,
-    ) -> LivePlan:
+    ) -> DecisionsPlan:
         own = {pool.name: pool for pool in file.pools}
         pools: Mapping[str, Pool] = ChainMap(own, self._file.pools) if is_part and self._file is not None else own
         live = self.changes if edit is None else edit(self.changes, file)
@@ -157,7 +157,7 @@ class AppliedDecisions:
         may_refuse = edit != self.without_trial
         if not may_refuse:  # the cluster has decided on this file, so such decisions wait, as at a start
             kept = replace(kept, removed=kept.removed.difference(refusals))
-        return LivePlan(
+        return DecisionsPlan(
             file=file,
             config=kept.apply(file),
             before=self.changes,
@@ -171,7 +171,7 @@ class AppliedDecisions:
             edit=edit,
         )
 
-    def _renewed(self, plan: LivePlan, *, is_part: bool) -> LivePlan:
+    def _renewed(self, plan: DecisionsPlan, *, is_part: bool) -> DecisionsPlan:
         """The record may have changed while the workers prepared the configuration."""
         if self.changes is plan.before:
             return plan
@@ -182,7 +182,7 @@ class AppliedDecisions:
         absent = {each.id for each in new.kept.decisions if each.name not in self.backends().get(each.pool, ())}
         return replace(new, kept=replace(new.kept, removed=new.kept.removed - (absent - plan.kept.removed)))
 
-    def use(self, plan: LivePlan) -> None:
+    def use(self, plan: DecisionsPlan) -> None:
         """Apply and save the record of `plan`. Call this when the standings have its configuration."""
         plan = self._renewed(plan, is_part=False)
         if self._trial is not None and plan.discard:
@@ -196,7 +196,7 @@ class AppliedDecisions:
             for warning in descriptions.silent_servers(plan.kept):
                 log.warning(events.FILE_SERVERS_SILENT, problem=warning)
 
-    def update_pools(self, plan: LivePlan, part: Config) -> None:
+    def update_pools(self, plan: DecisionsPlan, part: Config) -> None:
         """Like `configure` and `use`, for a plan with `is_part`. `part` has its backends that have got slots."""
         assert self._file is not None, "the first configuration is in use"
         plan = self._renewed(plan, is_part=True)
@@ -365,7 +365,7 @@ class AppliedDecisions:
         risk = self._saved.risk
         return [f"this change applies, but cannot be saved, so {risk}"] if risk else []
 
-    def overrides(self, plan: LivePlan | None = None) -> list[Override]:
+    def overrides(self, plan: DecisionsPlan | None = None) -> list[Override]:
         """Return what differs from the file now, or after `plan`."""
         changes, file = (self.changes, self._file) if plan is None else (plan.kept, PoolTable(plan.file))
         return [] if file is None else list(descriptions.overrides(changes, file.pools, wall()))

@@ -111,7 +111,7 @@ def _decisions_in(saved: _Saved) -> Iterator[Decision]:
             yield replace(decision, is_written=change.written, until=change.expires, has_moved=change.has_moved)
 
 
-def with_copy_of_cluster(live: DecisionRecord, data: bytes) -> DecisionRecord:
+def with_copy_of_cluster(record: DecisionRecord, data: bytes) -> DecisionRecord:
     """Add the content of cluster-changes.json. Raises UnreadableJsonError.
 
     The cluster's weight counted before a local one. Either drain was enough, and sessions stayed only if both said so.
@@ -124,8 +124,8 @@ def with_copy_of_cluster(live: DecisionRecord, data: bytes) -> DecisionRecord:
     drains = [each for each in shared if each.kind == "drain"]
     weights = [each for each in shared if each.kind == "weight"]
     strict = {each.subject for each in drains if not each.keep_sessions}
-    local = (replace(each, keep_sessions=False) if each.subject in strict else each for each in live.decisions)
-    return replace(live, decisions=(*drains, *local, *weights), cluster=saved.cluster)
+    local = (replace(each, keep_sessions=False) if each.subject in strict else each for each in record.decisions)
+    return replace(record, decisions=(*drains, *local, *weights), cluster=saved.cluster)
 
 
 def _without(record: Deployed, addresses: Sequence[Address]) -> Deployed:

@@ -131,11 +131,11 @@ class _Search:
         if not saved:
             return False
         try:
-            live = old_formats.decisions(saved)
+            record = old_formats.decisions(saved)
         except UnreadableJsonError:
             return True
-        has_decisions = any(each.is_on and not each.has_expired(wall()) for each in live.last.values())
-        return has_decisions or bool(live.deployed or live.deployments)
+        has_decisions = any(each.is_on and not each.has_expired(wall()) for each in record.last.values())
+        return has_decisions or bool(record.deployed or record.deployments)
 
     def _refusal(self, folders: list[Path], obstacle: str) -> Iterator[str]:
         yield (

@@ -24,7 +24,7 @@ from balancer.config.renames import address_of
 from balancer.daemon.admin.operator import Operator
 from balancer.daemon.deployments.cluster_deployments import ClusterDeployments
 from balancer.daemon.deployments.deployments import Deployments
-from balancer.daemon.saved_state.applied_decisions import AppliedDecisions, Edit, LivePlan, Review
+from balancer.daemon.saved_state.applied_decisions import AppliedDecisions, DecisionsPlan, Edit, Review
 from balancer.daemon.saved_state.saved_file import SavedFile
 from balancer.fleet.decisions.deployed import addresses_of
 from balancer.fleet.decisions.record import DecisionRecord
@@ -180,11 +180,11 @@ class _Reloader:
         self.in_use = SimpleNamespace(table=SimpleNamespace(config=_config(())))
         self.file = _config(())
 
-    def plan(self, file: Config, *, edit: Edit | None = None, discard: bool = False) -> LivePlan:
+    def plan(self, file: Config, *, edit: Edit | None = None, discard: bool = False) -> DecisionsPlan:
         plan = self._live.plan(file, discard=discard, edit=edit)
         return self._live.plan(file, review=_review, edit=edit) if plan.kept.deployed else plan
 
-    def use(self, plan: LivePlan) -> None:
+    def use(self, plan: DecisionsPlan) -> None:
         self.file = plan.file
         self._standings.configure(plan.config)
         self._live.configure(plan.config)

@@ -18,7 +18,7 @@ from balancer.daemon.health.standings import Standings
 from balancer.daemon.messages.worker import BackendStates
 from balancer.daemon.privileges.runtime_dir import HISTORY, LIVE_CHANGES, SHARED_CHANGES
 from balancer.daemon.reloading.reload import Reloader
-from balancer.daemon.saved_state.applied_decisions import AppliedDecisions, Edit, LivePlan
+from balancer.daemon.saved_state.applied_decisions import AppliedDecisions, DecisionsPlan, Edit
 from balancer.fleet.key_space import KeySpace
 from balancer.fleet.saved.history import History
 from balancer.fleet.shared.cluster_decisions import ClusterDecisions
@@ -116,14 +116,14 @@ class Balancer:
     def is_shared(self, pool: str) -> bool:
         return pool in self.file.shared_pools
 
-    def load(self, file: model.Config, *, discard: bool = False) -> LivePlan:
+    def load(self, file: model.Config, *, discard: bool = False) -> DecisionsPlan:
         """Use `file`, unless it is refused."""
         plan = self.live.plan(file, discard=discard)
         if not plan.refusals:
             self.use(plan)
         return plan
 
-    def use(self, plan: LivePlan) -> None:
+    def use(self, plan: DecisionsPlan) -> None:
         """Do what a reload does when every worker is ready."""
         is_start = not self.slots
         addresses = [

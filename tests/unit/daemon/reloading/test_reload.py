@@ -40,7 +40,7 @@ from balancer.daemon.processes.worker_process import RefusedError
 from balancer.daemon.reloading.apply import Applier
 from balancer.daemon.reloading.gather import Gatherer
 from balancer.daemon.reloading.reload import Reloader
-from balancer.daemon.saved_state.applied_decisions import AppliedDecisions, Edit, LivePlan
+from balancer.daemon.saved_state.applied_decisions import AppliedDecisions, DecisionsPlan, Edit
 from balancer.daemon.saved_state.session_history import SessionHistory
 from balancer.daemon.sources.all_sources import AllSources
 from balancer.daemon.sources.found_backends import FoundBackends
@@ -180,22 +180,22 @@ class Folder(NamedTuple):
     path: Path
 
 
-class FakeLive:
+class FakeDecisions:
     """Adds the `extra` backends to each pool. `optional` names those that registered themselves."""
 
     def __init__(self) -> None:
         self.extra: tuple[Backend, ...] = ()
         self.optional: frozenset[tuple[str, str]] = frozenset()
-        self.used: list[LivePlan] = []
+        self.used: list[DecisionsPlan] = []
 
-    def plan(self, file: Config, *, discard: bool = False, edit: Edit | None = None, **_: object) -> LivePlan:
+    def plan(self, file: Config, *, discard: bool = False, edit: Edit | None = None, **_: object) -> DecisionsPlan:
         if edit is not None:
             edit(DecisionRecord(), file)
         extra = () if discard else self.extra
         pools = tuple(msgspec.structs.replace(pool, backends=(*pool.backends, *extra)) for pool in file.pools)
         ended = tuple(f"{backend.name} ends" for backend in self.extra if discard)
         config = msgspec.structs.replace(file, pools=pools)
-        return LivePlan(
+        return DecisionsPlan(
             file=file,
             config=config,
             before=DecisionRecord(),
@@ -212,10 +212,10 @@ class FakeLive:
     def slots_with_sessions(self) -> frozenset[int]:
         return frozenset()
 
-    def overrides(self, plan: LivePlan | None = None) -> list[object]:
+    def overrides(self, plan: DecisionsPlan | None = None) -> list[object]:
         return []
 
-    def use(self, plan: LivePlan) -> None:
+    def use(self, plan: DecisionsPlan) -> None:
         self.used.append(plan)
 
 
@@ -230,7 +230,7 @@ class Scene:
             self.memory, Aggregate(), self.nothing, RetiringSlots(Aggregate(), list, lambda *_: False)
         )
         self.results: list[ReloadResult] = []
-        self.live = FakeLive()
+        self.decisions = FakeDecisions()
         self.resolver = Resolver(app=["10.0.0.1"])
         sources = AllSources(
             FoundBackends(Aggregate()),
@@ -246,7 +246,7 @@ class Scene:
             loader=cast(Loader, self.loader),
             functions=Functions(folder.path, lambda: 0),
             sources=sources,
-            live=cast(AppliedDecisions, self.live),
+            decisions=cast(AppliedDecisions, self.decisions),
             health=cast(HealthChecks, FakeHealth()),
             certificates=AutomaticCertificates(
                 cast(Workers, self.workers), Aggregate(), Random(1), lambda: self.reloader.reapply()
@@ -258,7 +258,7 @@ class Scene:
             sockets=cast(ListeningSockets, FakeSockets(self.diary)),
             slots=self.columns,
             health=cast(HealthChecks, FakeHealth()),
-            live=cast(AppliedDecisions, self.live),
+            decisions=cast(AppliedDecisions, self.decisions),
             sessions=SessionHistory(loaded(folder.path / "session-history.json")),
             configure=self.configure,
             configure_pools=lambda old, new: self.configure(new),
@@ -404,7 +404,7 @@ def test_reloads_requested_during_a_reload_share_the_next_reload() -> None:
 
 def test_the_option_to_discard_live_changes_applies_only_to_its_own_reload() -> None:
     async def work(it: Scene) -> None:
-        it.live.extra = (Backend(name="x", host="127.0.0.1", port=9),)
+        it.decisions.extra = (Backend(name="x", host="127.0.0.1", port=9),)
         await it.reloader.reapply()
         it.loader.go.clear()
         plain = asyncio.ensure_future(it.reload(with_("b")))
@@ -423,14 +423,14 @@ def test_the_option_to_discard_live_changes_applies_only_to_its_own_reload() -> 
 
 def test_changes_of_the_operator_are_applied_without_reading_the_file() -> None:
     async def work(it: Scene) -> None:
-        it.live.extra = (Backend(name="x", host="127.0.0.1", port=9),)
+        it.decisions.extra = (Backend(name="x", host="127.0.0.1", port=9),)
         result = await it.reloader.reapply()
         assert result.changes == ["pool p: +1 backend (x)"]
         assert it.names() == ["a", "x"]
         assert it.loader.loads == 0
         await it.reload(with_("b"))
         assert it.names() == ["b", "x"]
-        assert [backend.name for backend in it.live.used[-1].file.pools[0].backends] == ["b"]
+        assert [backend.name for backend in it.decisions.used[-1].file.pools[0].backends] == ["b"]
 
     run(work)
 
@@ -447,11 +447,11 @@ def test_applying_the_configuration_again_is_not_reported_as_a_reload(tmp_path: 
         await it.reload(config)
         it.results.clear()
         cert.unlink()
-        it.live.extra = (Backend(name="x", host="127.0.0.1", port=9),)
+        it.decisions.extra = (Backend(name="x", host="127.0.0.1", port=9),)
         assert (await it.reloader.reapply()).changes == ["pool p: +1 backend (x)"]
         assert it.reloader.generation.files[str(cert)] == b"one"
         it.workers.workers[0].refuses = "no"
-        it.live.extra = ()
+        it.decisions.extra = ()
         assert (await it.reloader.reapply()).problems == ["no"]
         assert it.results == []
 
@@ -474,7 +474,7 @@ def test_applying_the_configuration_again_looks_up_only_new_names() -> None:
     async def work(it: Scene) -> None:
         assert sorted(it.resolver.asked) == ["app", "gone"]
         it.resolver.known["new"] = ["10.0.0.2"]
-        it.live.extra = (Backend(name="x", host="new", port=9), Backend(name="y", host="app", port=9))
+        it.decisions.extra = (Backend(name="x", host="new", port=9), Backend(name="y", host="app", port=9))
         assert (await it.reloader.reapply()).ok
         assert sorted(it.resolver.asked) == ["app", "gone", "new"]
         assert it.names() == ["a", "x", "y"]
@@ -486,8 +486,8 @@ def test_applying_the_configuration_again_looks_up_only_new_names() -> None:
 
 def test_optional_backends_are_omitted_if_shared_memory_has_no_free_slot() -> None:
     async def work(it: Scene) -> None:
-        it.live.extra = tuple(Backend(name=f"x{number}", host="127.0.0.1", port=9) for number in range(2000))
-        it.live.optional = frozenset(("p", one.name) for one in it.live.extra)
+        it.decisions.extra = tuple(Backend(name=f"x{number}", host="127.0.0.1", port=9) for number in range(2000))
+        it.decisions.optional = frozenset(("p", one.name) for one in it.decisions.extra)
         room = it.memory.backend_columns
         assert (await it.reloader.reapply()).ok
         assert it.names() == ["a", *(f"x{number}" for number in range(room - room // RESERVED - 1))]
@@ -556,7 +556,7 @@ def test_servers_of_srv_records_exist_as_long_as_their_records() -> None:
         it.resolver.known |= {"srv:web": ["0 1 80 a.test."], "a.test.": ["10.0.0.7"], "b.test.": ["10.0.0.8"]}
         assert (await it.reload(service)).ok
         assert (it.names(), it.addresses()) == (["a.test:80"], ["10.0.0.7"])
-        assert [one.name for one in it.live.used[-1].file.pools[0].backends] == ["a.test:80"], (
+        assert [one.name for one in it.decisions.used[-1].file.pools[0].backends] == ["a.test:80"], (
             "it can be drained as others"
         )
         it.resolver.known["srv:web"] = ["0 1 80 b.test."]
@@ -604,11 +604,11 @@ def test_a_stopping_daemon_ends_the_running_reload_and_starts_no_other() -> None
 
 def test_a_dry_run_shows_the_plan_that_the_reload_after_it_applies() -> None:
     async def work(it: Scene) -> None:
-        it.live.extra = (Backend(name="x", host="127.0.0.1", port=9),)
+        it.decisions.extra = (Backend(name="x", host="127.0.0.1", port=9),)
         await it.reloader.reapply()
         other = GoodConfig(with_("b", workers=3), ("a warning",))
         dry = await it.reload(other, dry_run=True, discard_live=True)
-        assert len(it.live.used) == 2, "the start and the change; a dry run applies nothing"
+        assert len(it.decisions.used) == 2, "the start and the change; a dry run applies nothing"
         real = await it.reload(other, discard_live=True)
         assert (dry.changes, dry.problems) == (real.changes, real.problems)
         assert "x ends" in real.changes
