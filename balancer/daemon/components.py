@@ -129,6 +129,7 @@ class Components:
             first_pools=self.config.pools,
             registered=found,
             copy_of_cluster=None if self.config.coordination is None else self._state.shared_changes,
+            marks=self._state.deployment_marks,
         )
         self.parts.include(Task(Stage.SOLE, "saved state", self._state.keep_saved), problems=self.decisions.problems)
         self.coordination = None if self.config.coordination is None else self._join(self.config.coordination)
@@ -202,9 +203,6 @@ class Components:
             RemovedBackends(partial(self.plane.memory.total, Area.IN_FLIGHT)),
             history=self.history,
             cluster=None if self.coordination is None else self.coordination.changes,
-            has_cluster_deployment=lambda pool: bool(
-                (stored := self.stored_deployments) and stored.stored_addresses(pool)
-            ),
             upgrade=upgrade,
             end_tunnels=lambda slots: self.workers.send_all(EndTunnels(slots)),
             reopen_logs=self.reopen_moved_logs,
@@ -241,6 +239,8 @@ class Components:
         self.parts.include(guards, problems=self._deployments.problems, paths=self._deployments.paths)
 
     def _make_cluster(self, cluster: ClusterParts) -> None:
+        from balancer.daemon.deployments.earlier_keys import EarlierKeys  # it imports the parts of a cluster
+
         stored = self.stored_deployments = ClusterDeployments(
             cluster,
             self.decisions,
@@ -249,8 +249,8 @@ class Components:
             names=self.sources.names,
             health=self.health,
             state=self._state,
-            tokens=self.tokens.signers,
         )
+        self.parts.include(Task(Stage.SOLE, "stored deployments", EarlierKeys(cluster, self.decisions).run))
         missed = Task(Stage.SOLE, "missed deployments", lambda: stored.run(self._deployments.is_driven))
         self.parts.include(missed, readiness=stored.readiness)
 

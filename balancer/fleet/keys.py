@@ -20,7 +20,6 @@ from balancer.disk.saved_json import UnreadableJsonError, decode
 from balancer.fleet import values
 from balancer.fleet.decisions.decision import Decision
 from balancer.fleet.decisions.record import DECISIONS_MAX, Position
-from balancer.fleet.decisions.stored_deployment import StoredDeployment
 from balancer.fleet.presence.report import Report
 from balancer.fleet.protection import (
     Keyring,
@@ -136,6 +135,7 @@ With a tenth of a core, the reload of 4,000 pools keeps a balancer from renewing
 NODES_MAX: Final = 256  # clusters are expected to have far fewer balancers
 _CHANGE_MAX: Final = 16_384  # bytes; a usual value has about 400
 SIGNED_BACKEND: Final = SignedDecision(_server_of)
+SIGNED_DEPLOYMENT: Final = SignedDecision(lambda decision: (decision.id, decision.was, decision.deployed))
 SEALED_SESSIONS: Final = SealedField(Purpose.SESSIONS)
 SEALED_CERTIFICATE: Final = SealedField(Purpose.ACME, skipped=f"{ROOT}certificates/", label=Sealed.label)
 
@@ -163,11 +163,13 @@ DECISIONS = Key("decisions/KIND/POOL/NAME", values.Change, "a block or maintenan
                 most=DECISIONS_MAX, size=_CHANGE_MAX)
 BACKENDS = Key("decisions/backend/POOL/NAME", values.Change, "an added backend", protection=SIGNED_BACKEND)
 POSITION = Key("decisions/position", Position, "a number that rises with each decision; it reveals a restore")
+DEPLOYMENTS = Key("decisions/deployment/POOL/", values.Change,
+                  "the last [deployment](deployments.md#deployments-in-a-cluster)",
+                  size=1024 * 1024, protection=SIGNED_DEPLOYMENT)
 HISTORY = Key("history/ID", values.Recorded, "an entry of [`balancer history`](scope-and-history.md#history)",
               is_optional=True)
-DEPLOYMENTS = Key("deploy/results/POOL", StoredDeployment,
-                  "the last [deployment](deployments.md#deployments-in-a-cluster)",
-                  is_optional=True, protection=Signed())
+EARLIER_DEPLOYMENTS = Key("deploy/results/POOL", bytes, "a deployment of 0.10.0, until all balancers are upgraded",
+                          is_optional=True, protection=Signed())
 ORDERS = Key("deploy/orders/NAME/ID", values.Envelope, "an order of `deploy`, `config push` or `why`", lease=STALL_MAX,
              protection=SignedFields(values.Envelope, ("pool", "order", "sent"), covers_write=True))
 ANSWERS = Key("deploy/answers/ID", values.Reply, "its answer", lease=STALL_MAX,

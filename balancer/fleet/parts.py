@@ -23,7 +23,6 @@ from balancer.fleet.saved.history import History
 from balancer.fleet.saved.session_secret import SessionSecret
 from balancer.fleet.shared.cluster_decisions import ClusterDecisions
 from balancer.fleet.shared.cluster_purges import ClusterPurges
-from balancer.fleet.shared.deployment_keys import DeploymentKeys
 from balancer.fleet.shared.drained_work import DrainedWork
 from balancer.fleet.shared.history_keys import ClusterHistory
 from balancer.fleet.shared.revocations import RevokedCredentials
@@ -79,7 +78,6 @@ class ClusterParts:
         self.limits = SharedLimits(keys, *limit_memory)
         self.purges = ClusterPurges(keys, host)
         self.orders = OrderRelay(keys, self._obey)
-        self.deployments = DeploymentKeys(keys)
         self.session_secret = SharedSessionSecret(keys, session_secret, host.apply_again)
         self.rotation = TokenRotation(keys, self.reports, self.roster)
         self.follower = Follower(keys, host, decisions, start, counted)
@@ -121,7 +119,6 @@ class ClusterParts:
             "cluster rate limits": self.limits.run,
             "cluster purges": self.purges.run,
             "cluster deployments": self.orders.run,
-            "stored deployments": self.deployments.mirror.run,
             "cluster sessions": self.session_secret.run,
         }
         if self._duty is not None:

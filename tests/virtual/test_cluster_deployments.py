@@ -1,6 +1,5 @@
 """What the cluster stores of a deployment, and what balancers make of it."""
 
-import json
 import re
 import shlex
 from pathlib import Path
@@ -11,19 +10,18 @@ import msgspec
 import pytest
 
 from balancer.admin.deployments import Relayed
-from balancer.admin.tokens import Tokens
 from balancer.cli.deploy.run import Run
 from balancer.cli.deploy.target import Target
 from balancer.cluster.store.errors import Code, CoordinationError
 from balancer.daemon.deployments import cluster_deployments
 from balancer.fleet.keys import DEPLOYMENTS, HISTORY, NODES
 from balancer.fleet.order_relay import ANSWER_WITHIN, OrderRelay
-from balancer.fleet.shared.deployment_keys import key_of
+from balancer.fleet.presence.membership import Membership
 from tests.support.virtual.backends import Reply
 from tests.support.virtual.deploying import BLUE, GREEN, RED, SPARE, file
-from tests.support.virtual.fleet import TOKEN, Fleet, Machine
+from tests.support.virtual.fleet import Fleet, Machine
 
-KEY = key_of("app")
+KEY = DEPLOYMENTS.at("app/")
 NOT_STORED = ["deployment_not_stored"]
 
 
@@ -108,13 +106,11 @@ def test_a_slow_command_finishes_at_a_balancer_that_has_taken_its_result(tmp_pat
         order(first, "begin", addresses=[GREEN])
         order(first, "commit")
         order(first, "finish")
-        result = first.virtual.components.coordination.deployments.verified(Tokens(TOKEN))[0]["app"]
+        result = first.virtual.run(first.client.get(KEY)).value
     with Fleet(tmp_path).machine("n2") as second:
         order(second, "begin", addresses=[GREEN])
         order(second, "commit")
-        second.virtual.run(
-            second.virtual.components.coordination.deployments.update("app", Tokens(TOKEN), lambda _: result)
-        )
+        second.virtual.run(second.client.put(KEY, result))
         second.virtual.until(lambda: second.virtual.events("live.deployment_taken"), 30)
         finished = order(second, "finish")
         assert (finished["is_stored"], finished["old"], second.addresses()) == (True, [BLUE], [GREEN])
@@ -220,19 +216,16 @@ def test_a_deployment_ends_when_all_balancers_have_removed_its_pool(fleet: Fleet
 
 
 def test_one_balancer_that_returns_to_its_file_does_not_decide_for_the_others(fleet: Fleet) -> None:
-    with fleet.machine("n1") as first:
-        first.virtual.run(first.client.put(NODES.prefix + "n2", '{"version": 1}'))
-        first.virtual.advance(1)
-        discard(first)
-        first.virtual.advance(3)
-        first.virtual.run(first.client.delete(NODES.prefix + "n2"))
-    assert at_new_machine(fleet, name="n1") == [BLUE]
-    assert at_new_machine(fleet) == [GREEN]
+    with fleet.machine("n2"):
+        with fleet.machine("n1") as first:
+            discard(first)
+        assert at_new_machine(fleet, name="n1") == [BLUE]
+        assert at_new_machine(fleet) == [GREEN]
 
 
 def test_a_balancer_does_not_decide_for_members_that_have_not_announced_themselves(fleet: Fleet, monkeypatch) -> None:
+    monkeypatch.setattr(Membership, "balancers", lambda _: {"n1", "n2"})
     with fleet.machine("n1") as first:
-        monkeypatch.setattr(first.virtual.components.coordination.membership, "balancers", lambda: {"n1", "n2"})
         discard(first)
         first.virtual.advance(3)
     assert at_new_machine(fleet) == [GREEN]
@@ -245,63 +238,38 @@ def test_traffic_does_not_move_to_stopped_servers(fleet: Fleet) -> None:
         assert (new.problems(), new.addresses()) == ([], [GREEN])
 
 
-@pytest.mark.parametrize("damage", ["replayed", "forged", "not JSON", "rotated"])
+@pytest.mark.parametrize("damage", ["forged", "not JSON"])
 def test_an_invalid_result_is_a_problem_until_the_command_is_repeated(fleet: Fleet, damage: str) -> None:
-    token = {"token": "fedcba9876543210" * 2} if damage == "rotated" else {}
     with fleet.machine("n1") as first:
         run, client = first.virtual.run, first.client
         earlier = run(client.get(KEY)).value
         assert first.deploy(RED, "--cluster") == 0
-        values = {"replayed": earlier, "forged": earlier.replace(b"10.0.0.2", b"10.0.0.4"), "not JSON": b"\xff"}
-        if token:
-            first.use_token(**token)
-        else:
-            run(client.put(KEY, values[damage]))
+        run(client.put(KEY, earlier.replace(b"10.0.0.2", b"10.0.0.4") if damage == "forged" else b"\xff"))
         assert (first.problems(), first.addresses()) == (NOT_STORED, [RED])
-    assert at_new_machine(fleet, **token) == [BLUE]
-    with fleet.machine("n1", **token) as first:
+    assert at_new_machine(fleet) == [BLUE]
+    with fleet.machine("n1") as first:
         assert first.problems() == NOT_STORED
         assert first.deploy(RED, "--cluster") == 0
         assert first.problems() == []
-    assert at_new_machine(fleet, **token) == [RED]
-
-
-def test_a_restored_backup_does_not_bring_an_older_deployment_back(fleet: Fleet) -> None:
-    with fleet.machine("n1") as first:
-        run, store = first.virtual.run, first.virtual.components.coordination.deployments
-        backup = store.verified(Tokens(TOKEN))[0]["app"]
-        assert first.deploy(RED) == 0
-        run(store.update("app", Tokens(TOKEN), lambda _: backup))
-        assert (first.problems(), first.addresses()) == ([], [RED])
     assert at_new_machine(fleet) == [RED]
 
 
-def test_a_balancer_fills_an_empty_cluster_with_the_deployment_and_not_with_its_own(fleet: Fleet) -> None:
+def test_an_old_value_that_is_put_back_moves_no_traffic(fleet: Fleet) -> None:
     with fleet.machine("n1") as first:
-        assert first.deploy(RED, "--local") == 0
-        first.virtual.run(first.client.delete(KEY))
-        assert (first.problems(), first.addresses()) == ([], [RED])
-    assert at_new_machine(fleet) == [GREEN]
+        earlier = first.virtual.run(first.client.get(KEY)).value
+        assert first.deploy(RED, "--cluster") == 0
+        first.virtual.run(first.client.put(KEY, earlier))
+        assert (first.problems(), first.addresses()) == (["deployment_not_applied"], [RED])
+        assert first.deploy(RED, "--cluster") == 0
+        assert first.problems() == []
+    assert at_new_machine(fleet) == [RED]
 
 
-@pytest.mark.parametrize(
-    ("mark", "serving", "stored", "scope"),
-    [
-        ({"id": "", "at": 1e10}, RED, GREEN, "--local"),
-        ({"id": "unstored", "at": 1e10}, RED, RED, "--cluster"),
-        ({"id": "", "at": 1.0}, GREEN, GREEN, "--cluster"),
-    ],
-)
-def test_the_marks_of_the_release_before_still_count(fleet: Fleet, mark, serving, stored, scope) -> None:
-    with fleet.machine("n1") as first:
-        assert first.deploy(RED, "--local") == 0
-    changes = fleet.folder / "n1/state/live-changes.json"
-    changes.write_text(changes.read_text().replace(',"everywhere":false', ""))
-    changes.with_name("cluster-deployments.json").write_text(json.dumps({"version": 1, "marks": {"app": mark}}))
-    with fleet.machine("n1") as first:
-        assert (first.problems(), first.addresses()) == ([], [serving])
-        assert scope in first.virtual.components.operator.overrides()[0].remedy
-    assert at_new_machine(fleet) == [stored]
+def test_a_deployment_outlasts_a_new_admin_token(fleet: Fleet) -> None:
+    token = "fedcba9876543210" * 2
+    with fleet.machine("n1", token=token) as first:
+        assert (first.problems(), first.addresses()) == ([], [GREEN])
+    assert at_new_machine(fleet, token=token) == [GREEN]
 
 
 def test_the_printed_way_back_has_the_scope_of_the_deployment(fleet: Fleet) -> None:
@@ -320,7 +288,7 @@ def test_the_printed_way_back_has_the_scope_of_the_deployment(fleet: Fleet) -> N
 
 
 def test_back_has_one_target_whatever_a_balancer_has_done_alone(fleet: Fleet) -> None:
-    with fleet.machine("n1") as first:
+    with fleet.machine("n2"), fleet.machine("n1") as first:
         assert first.deploy("--back", "--local") == first.deploy("--back") == 0
         assert first.addresses() == [BLUE]
         assert first.deploy(RED, "--local") == first.deploy(SPARE) == 0
@@ -360,7 +328,7 @@ def test_a_deployment_follows_was_to_new_machines_and_back_to_old_files(fleet: F
     with fleet.machine("n2", renamed()) as second:
         assert (second.addresses(), keys(second, DEPLOYMENTS.prefix), len(keys(second, HISTORY.prefix))) == (
             [GREEN],
-            [key_of("www")],
+            [DEPLOYMENTS.at("www/")],
             1,
         )
         assert second.deploy(RED, pools="www") == 0
@@ -480,7 +448,7 @@ def test_an_idle_cluster_writes_nothing(fleet: Fleet) -> None:
         before = new.virtual.run(new.client.get(KEY))
         new.virtual.advance(30)
         assert new.virtual.run(new.client.get(KEY)) == before
-        assert before.version == 2
+        assert before.version == 1
 
 
 def test_a_new_machine_has_what_a_deployment_did_to_added_backends_drains_and_weights(tmp_path: Path) -> None:

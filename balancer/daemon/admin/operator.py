@@ -39,7 +39,7 @@ from balancer.daemon.loading.loader_messages import Sources
 from balancer.daemon.reloading import lost_sessions
 from balancer.daemon.reloading.reload import Reloader
 from balancer.daemon.saved_state.applied_decisions import AppliedDecisions, Edit
-from balancer.fleet.decisions.decision import Decision
+from balancer.fleet.decisions.decision import Decision, deployment_of
 from balancer.fleet.decisions.deployment import names_of
 from balancer.fleet.decisions.descriptions import origin
 from balancer.fleet.decisions.identity import placed_at
@@ -98,7 +98,6 @@ class Operator:
         *,
         history: History,
         cluster: ClusterDecisions | None = None,
-        has_cluster_deployment: Callable[[str], bool] = lambda pool: False,
         upgrade: Callable[[], Awaitable[str]],
         end_tunnels: Callable[[frozenset[int]], None],
         reopen_logs: Callable[[], None],
@@ -114,7 +113,6 @@ class Operator:
         self._reopen_logs = reopen_logs
         self._one_at_a_time = asyncio.Lock()
         self._reloading = asyncio.Lock()
-        self._has_cluster_deployment = has_cluster_deployment
         self.upgrading = False
         """Whether an upgrade is under way. The successor starts with the present state of this daemon. So operators may
         change nothing until the successor serves or has failed.
@@ -124,7 +122,7 @@ class Operator:
         """Whether a command for these backends acts on the cluster if it has neither --cluster nor --local."""
         if any(entry.path or is_loopback(entry.host) for entry in entries):
             return False  # at another balancer, this address is another server
-        return self._reloader.is_shared(pool) or self._has_cluster_deployment(pool)
+        return self._reloader.is_shared(pool) or deployment_of(pool) in self._live.changes.of_cluster
 
     def is_backend_cluster_wide(self, pool: str, name: str, absent: Backend | None = None) -> bool:
         """The same for one backend. `absent` is its entry if the pool does not have it now."""

@@ -15,7 +15,7 @@ from balancer.admin.status import Lately
 from balancer.clock import monotonic
 from balancer.daemon.admin.admin_view import AdminView
 from balancer.daemon.part import Part
-from balancer.fleet.presence.report import PROBLEMS_MAX, TEXT_MAX, Report, name_of
+from balancer.fleet.presence.report import FORMAT, PROBLEMS_MAX, TEXT_MAX, Report, name_of
 from balancer.transport.api.http_server import Request, Response
 
 if TYPE_CHECKING:  # a balancer without a cluster does not import these modules
@@ -58,6 +58,7 @@ class OwnReport(Part):
         reason = view.why_not_ready()
         return Report(
             release=__version__,
+            format=FORMAT,
             ready=reason is None,
             reason=(reason or "")[:TEXT_MAX],
             has_listeners=bool(view.config.listeners),

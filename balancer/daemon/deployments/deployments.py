@@ -43,7 +43,8 @@ from balancer.daemon.sources.names.backend_names import BackendNames
 from balancer.daemon.workers.backend_slots import is_name
 from balancer.fleet.decisions import descriptions
 from balancer.fleet.decisions.carrying import carried_to
-from balancer.fleet.decisions.deployed import addresses_of
+from balancer.fleet.decisions.decision import deployment_of
+from balancer.fleet.decisions.deployed import Deployed, addresses_of
 from balancer.fleet.decisions.deployment import Deployment, names_of
 from balancer.fleet.decisions.deployment_plan import former_backends, planned, with_former_changes, without_drained
 from balancer.fleet.decisions.record import DecisionRecord
@@ -102,7 +103,7 @@ class Deployments:
         while True:
             await sleep_about(_ASK_AGAIN_AFTER)
             live = self._live.changes
-            held = [name for name, each in live.deployed.items() if each.holds_back_file and self._reloader.pool(name)]
+            held = list(self._guards())
             if not held:
                 continue
             part = replace(self._view.config, pools=tuple(map(self._live.written, held)))
@@ -132,8 +133,7 @@ class Deployments:
         now = monotonic()
         deployments = self._live.changes.deployments
         self._ordered_at = {pool: self._ordered_at.get(pool, now) for pool in deployments}
-        records = (each for each in self._live.changes.deployed.values() if self._reloader.pool(each.pool))
-        kept = [DEPLOYMENT_KEPT.problem(each.warning(), pool=each.pool) for each in records if each.holds_back_file]
+        kept = [DEPLOYMENT_KEPT.problem(each.warning(pool), pool=pool) for pool, each in self._guards().items()]
         abandoned = [
             DEPLOYMENT_ABANDONED.problem(f"{each}, and no command drives it", pool=pool, remedy=each.ways_to_end())
             for pool, each in deployments.items()
@@ -141,6 +141,10 @@ class Deployments:
         ]
         stored = [] if self._stored is None else self._stored.problems()
         return kept + abandoned + stored + self._unsaved() + self._lost()
+
+    def _guards(self) -> dict[str, Deployed]:
+        deployed = self._live.changes.deployed
+        return {pool: each for pool, each in deployed.items() if each.holds_back_file and self._reloader.pool(pool)}
 
     def _lost(self) -> list[Problem]:
         damaged = self._state.decisions.damaged_copy()
@@ -186,7 +190,8 @@ class Deployments:
         if self._stored is None:
             return Scope()
         under_way = self._live.changes.deployments.get(pool.name)
-        wanted = self._former_in_cluster(pool) if "back" in query else _entries(query.get("address", ()))
+        former = self._live.changes.former_in_cluster(pool)
+        wanted = list(former) if "back" in query else _entries(query.get("address", ()))
         if "cluster" in query:
             everywhere = True
         elif under_way is not None:
@@ -196,12 +201,6 @@ class Deployments:
         if everywhere:
             await self._stored.require_majority()
         return Scope(everywhere, tuple(address_text(*address) for address in addresses_of(wanted) if "back" in query))
-
-    def _former_in_cluster(self, pool: Pool) -> list[Backend]:
-        """Without a stored deployment, all go back to what this balancer has had."""
-        own = self._live.changes.deployed.get(pool.name)
-        stored = () if self._stored is None else self._stored.former_backends(pool)
-        return list(stored or (() if own is None else own.former))
 
     async def _answer(self, request: Request, pool: str) -> Response:
         order = decoded_body(request, Order, _ORDER_LIKE)
@@ -266,24 +265,24 @@ class Deployments:
     def _taken_meanwhile(self, pool: str, owner: str) -> Deployment | None:
         """A slow command has finished at another balancer, and this one has already taken the stored result."""
         last = self._driven.get(pool)
-        if last is None or last.owner != owner or self._stored is None or pool in self._live.changes.deployments:
+        shared = self._live.changes.of_cluster.get(deployment_of(pool))
+        if last is None or last.owner != owner or shared is None or pool in self._live.changes.deployments:
             return None
-        return last if self._stored.known_id(pool) == _id_of(last) else None
+        return last if shared.id == _id_of(last) else None
 
     async def _share(self, deployment: Deployment, author: Author) -> tuple[bool, list[str]]:
         """Return whether the cluster has the finished deployment, and notes for the operator."""
-        pool = self._live.written(deployment.pool)
+        pool = deployment.pool
         is_stored, notes = False, []
+        what = self._live.changes.deployed[pool].in_words(pool)
         if self._stored is not None and deployment.everywhere:
-            failure = await self._stored.finished(pool, _id_of(deployment), author)
+            failure = await self._stored.store(pool, _id_of(deployment), author, what)
             is_stored = not failure
             notes = [f"the deployment could not be stored in the cluster: {failure}"] if failure else []
-        elif self._stored is not None:
-            await self._stored.finished(pool, "", author)
-            if addresses := self._stored.stored_addresses(pool.name):
-                notes = [f"the cluster's deployment of pool {pool.name} is still {addresses}"]
+        elif shared := self._live.changes.of_cluster.get(deployment_of(pool)):
+            notes = [f"the cluster's deployment of pool {pool} is still {str(shared).removeprefix('deployed to ')}"]
         if not is_stored:
-            self._operator.history.record(author, self._live.changes.deployed[pool.name].in_words())
+            self._operator.history.record(author, what)
         return is_stored, notes
 
     def _edited(
@@ -291,7 +290,7 @@ class Deployments:
     ) -> DecisionRecord:
         deployment = self._after(order, everywhere, live, self._live.written(pool))  # again, after a wait for a lock
         if on_disk is not None:
-            return live.with_result_of(deployment, on_disk.pools)
+            return live.with_result_of(deployment, on_disk.pools, awaits=_id_of(deployment) if everywhere else None)
         return live.with_deployment(pool, None if order.action == "undo" else deployment)
 
     def _after(self, order: Order, everywhere: bool | None, live: DecisionRecord, pool: Pool) -> Deployment:
@@ -337,9 +336,12 @@ class Deployments:
 
     def _planned(self, order: Order, everywhere: bool | None, live: DecisionRecord, pool: Pool) -> Deployment:
         wanted = _entries(order.addresses)
+        is_back = order.back or addresses_of(wanted) == addresses_of(live.former_in_cluster(pool))
+        if everywhere and self._stored is not None and not is_back:
+            self._stored.refuse_absent_outdated()
         if order.back:
             live.refuse_during_deployment(pool.name)  # with two versions, the former backends are its new ones
-            wanted = wanted or (self._former_in_cluster(pool) if everywhere else [])
+            wanted = wanted or list(live.former_in_cluster(pool) if everywhere else ())
             wanted = without_drained(wanted, live, pool) or list(former_backends(live, pool))
         if not wanted:
             raise BadRequestError(400, "bad_body", f"addresses are missing; a body looks like {_ORDER_LIKE}")

@@ -112,7 +112,7 @@ class Gatherer:
             review = await DeployedPools(self.sources.names, self.health, proposal.file.files).review(
                 decisions.kept, decisions.file
             )
-            decisions = self.decisions.plan(expanded, review=review, edit=change.edit)
+            decisions = self.decisions.plan(expanded, discard=change.discard_live, review=review, edit=change.edit)
         return decisions, await self.sources.names.resolve(
             decisions.config, again=again, keep=keep, timeout=timeout, fetched=fetched
         )

@@ -6,7 +6,7 @@ and the change still stays in effect until the daemon ends. A refused change is 
 
 import asyncio
 from collections import ChainMap
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Protocol
 
@@ -35,7 +35,7 @@ from balancer.fleet.decisions.decision import Decision
 from balancer.fleet.decisions.layers import Layers
 from balancer.fleet.decisions.maintained_routes import Routes
 from balancer.fleet.decisions.record import DecisionRecord, Position
-from balancer.fleet.decisions.trial import Trial
+from balancer.fleet.decisions.shared_deployments import followed
 from balancer.fleet.decisions.untold_renames import Site
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
@@ -73,7 +73,7 @@ class DecisionsPlan(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class AppliedDecisions:
-    """`copy_of_cluster` is the file in which earlier releases kept the cluster's decisions; None without a cluster."""
+    """Earlier releases kept what they knew of the cluster in `copy_of_cluster` and `marks`; None without a cluster."""
 
     def __init__(
         self,
@@ -83,16 +83,20 @@ class AppliedDecisions:
         first_pools: Sequence[Pool] = (),
         registered: Registered | None = None,
         copy_of_cluster: SavedFile | None = None,
+        marks: SavedFile | None = None,
     ) -> None:
         self._saved = saved
         self._standings = standings
         self._registrations = registered
         self._copy_of_cluster = copy_of_cluster
+        self._marks = marks
+        self.earlier_keys: Collection[old_formats.EarlierDeployment] | None = None  # None until they are read
         self.changes = self._read(first_pools).counted(read_clocks())
         self.registered: set[Place] = set()  # those in use
         self.changed = asyncio.Event()  # set when the record or the file has changed; the cluster's part clears it
+        self.deployment_due = asyncio.Event()  # set when one is missed, or the cluster lacks one
         self._restrictions_changed: Callable[[], None] = lambda: None
-        self._trial: Trial | None = None
+        self.is_on_trial = False
         self._file: PoolTable | None = None  # the `file` of the last plan that was used
         self.routes: Routes | None = None  # those of `_file`
         self._config: Config | None = None  # the configuration of the generation in use
@@ -117,18 +121,22 @@ class AppliedDecisions:
         """Decide what stays in effect with `file`. This changes nothing. With `is_part`, all other pools stay."""
         extended = file if self._registrations is None else self._registrations.extend(file)
         registered = _further(file, extended)
-        return self._plan(extended, registered, discard=discard, edit=edit, review=review, is_part=is_part)
+        return self._plan(
+            extended, registered, self.changes, discard=discard, edit=edit, review=review, is_part=is_part
+        )
 
     def _plan(
         self,
         file: Config,
         registered: frozenset[Place],
+        first: DecisionRecord,
         *,
         discard: bool,
         edit: Edit | None,
         review: Review | None,
         is_part: bool,
     ) -> DecisionsPlan:
+        """`first` is the record for which the workers get their configuration."""
         own = {pool.name: pool for pool in file.pools}
         pools: Mapping[str, Pool] = ChainMap(own, self._file.pools) if is_part and self._file is not None else own
         live = self.changes if edit is None else edit(self.changes, file)
@@ -137,8 +145,12 @@ class AppliedDecisions:
             lines, live = descriptions.words(live, self.written_pools), live.discarded()
             staying = set(descriptions.words(live, self.written_pools))
             ended = [f"{line}: discarded" for line in lines if line not in staying]
-        kept, carried = carried_to(live.counted(read_clocks()), pools, wall(), is_start=self._file is None)
+        kept, carried = carried_to(live.counted(read_clocks()), pools, wall())
         ended += carried
+        waiting = {each.id for each in first.decisions if each.id not in first.placed} if kept.missed else set()
+        for name, missed in kept.missed.items():
+            if missed.id in waiting and self._file is not None:  # a pool that is new here never uses replaced servers
+                kept, _ = carried_to(followed(kept, pools[name]), pools, wall())
         if review is not None:
             reviewed = review(kept, file)
             ended += descriptions.ended_deployments(kept, reviewed, file.pools)
@@ -176,19 +188,23 @@ class AppliedDecisions:
         if self.changes is plan.before:
             return plan
         new = self._plan(
-            plan.file, plan.registered, discard=plan.discard, edit=plan.edit, review=plan.review, is_part=is_part
+            plan.file,
+            plan.registered,
+            plan.before,
+            discard=plan.discard,
+            edit=plan.edit,
+            review=plan.review,
+            is_part=is_part,
         )
         # It is too late to refuse, so a decision that has come meanwhile waits for its backend.
-        absent = {each.id for each in new.kept.decisions if each.name not in self.backends().get(each.pool, ())}
+        absent = {
+            each.id for each in new.kept.decisions if each.name and each.name not in self.backends().get(each.pool, ())
+        }
         return replace(new, kept=replace(new.kept, removed=new.kept.removed - (absent - plan.kept.removed)))
 
     def use(self, plan: DecisionsPlan) -> None:
         """Apply and save the record of `plan`. Call this when the standings have its configuration."""
         plan = self._renewed(plan, is_part=False)
-        if self._trial is not None and plan.discard:
-            self._trial = Trial()
-        elif self._trial is not None and plan.edit is None:
-            self._trial.record(self.changes, plan.kept)
         self.routes = Routes(plan.file)
         self._file, self.registered = PoolTable(plan.file), set(plan.registered)
         self._switch_to(plan.kept, plan.ended, [*plan.kept.in_effect, *self._standings.changed_live()])
@@ -215,21 +231,17 @@ class AppliedDecisions:
 
     # ---- the trial of a configuration that may be rolled back
 
-    @property
-    def is_on_trial(self) -> bool:
-        return self._trial is not None
-
     def begin_trial(self) -> None:
         """Until `end_trial`, what a reload ends is still saved, because a restart returns to the file before."""
-        self._trial = Trial()
+        self.is_on_trial = True
 
     def without_trial(self, changes: DecisionRecord, _file: Config | None = None) -> DecisionRecord:
         """The `Edit` of a rollback."""
-        return changes if self._trial is None else self._trial.undone(changes)
+        return changes.without_edits_of_deployed()
 
     def end_trial(self) -> None:
-        if self._trial is not None:
-            self._trial = None
+        if self.is_on_trial:
+            self.is_on_trial = False
             self._keep(self.changes)
 
     # ---- decisions that need no new generation
@@ -242,8 +254,15 @@ class AppliedDecisions:
         self, shared: Sequence[Decision], cluster: int, position: Position, heard: Mapping[str, Countdown]
     ) -> None:
         """Use the decisions of the cluster. If `added` changes, the caller updates these pools."""
-        live = replace(self.changes.with_shared(shared, cluster), position=position)
-        self._change_to(live.counted(read_clocks(), heard))
+        shared = old_formats.with_earlier_keys(self.changes, shared, self.earlier_keys)
+        live = old_formats.in_order_of_marks(self.changes.with_shared(shared, cluster))
+        self._change_to(replace(live, position=position).counted(read_clocks(), heard))
+
+    def take_earlier_keys(self, keys: Collection[old_formats.EarlierDeployment]) -> None:
+        self.earlier_keys = keys
+        live = self.changes
+        self.take([each for each in live.decisions if each.is_shared], live.cluster, live.position, {})
+        self.deployment_due.set()
 
     def count_down(self) -> None:
         """Call this each second while a restriction exists, because the wall clock may be set."""
@@ -380,34 +399,44 @@ class AppliedDecisions:
         after = changes if self.is_on_trial else settled(changes)
         self.changes = before if after == before else after  # others compare by identity
         self.changed.set()
+        if after.missed or any(each.awaits for each in after.own_deployments.values()):
+            self.deployment_due.set()
         # The file stays after the last change has ended, so that no earlier file can take its place.
-        if len(changes) or self._saved.content is not None:
-            self._saved.save(saved_decisions.to_bytes(self.without_trial(self.changes)))
-        if self._copy_of_cluster is not None and self._saved.survives_reboot:
-            self._copy_of_cluster.save(None)
+        if len(changes) or changes.cluster or self._saved.content is not None:
+            self._saved.save(saved_decisions.to_bytes(self.changes))
+        for converted in (self._copy_of_cluster, self._marks):
+            if converted is not None and self._saved.survives_reboot:
+                converted.save(None)
         if before.restrictions(0.0) != self.changes.restrictions(0.0):
             self._restrictions_changed()
 
     def _read(self, pools: Sequence[Pool]) -> DecisionRecord:
         """A file that cannot be read is kept under another name."""
-        live, is_converted = DecisionRecord(), False
+        live, version = DecisionRecord(), 0
         file = self._saved
         try:
             if file.content is not None:
-                live = old_formats.decisions(file.content, pools)
-                is_converted = version_of(file.content) == saved_decisions.VERSION
+                live, version = old_formats.decisions(file.content, pools), version_of(file.content)
         except UnreadableJsonError as error:
             _set_aside(file, error)
-        copy = self._copy_of_cluster
-        if copy is None:
+        if self._copy_of_cluster is None:
             return replace(live.with_shared((), 0), position=Position())
-        try:
-            return (
-                live if is_converted or copy.content is None else old_formats.with_copy_of_cluster(live, copy.content)
-            )
-        except UnreadableJsonError as error:
-            _set_aside(copy, error)
-            return live
+        if version < 3:
+            live = _with_file(live, self._copy_of_cluster, old_formats.with_copy_of_cluster)
+        # A balancer that has lost its deployments follows the cluster's again.
+        return _with_file(live, self._marks, old_formats.with_marks) if 0 < version < 4 else live
+
+
+def _with_file(
+    live: DecisionRecord, file: SavedFile | None, add: Callable[[DecisionRecord, bytes], DecisionRecord]
+) -> DecisionRecord:
+    if file is None or file.content is None:
+        return live
+    try:
+        return add(live, file.content)
+    except UnreadableJsonError as error:
+        _set_aside(file, error)
+        return live
 
 
 def _set_aside(file: SavedFile, error: UnreadableJsonError) -> None:

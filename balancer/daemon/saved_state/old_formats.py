@@ -1,4 +1,4 @@
-"""Reads what releases up to 0.9.0 have left in the state directory. No other module knows their formats.
+"""Reads what releases up to 0.10.0 have saved of decisions. No other module knows their formats.
 
 | Release | Difference |
 |---|---|
@@ -8,25 +8,28 @@
 | up to 0.7.0 | The record of a deployment lacks the entries of the file. |
 | 0.9.0 | The record of a deployment also lists the entries of the file that serve beside it. |
 | up to 0.9.0 | Drains and weights have no order, and those of the cluster have a file of their own. |
+| up to 0.10.0 | Finished deployments are no decisions. They have other keys, and a file says which are known. |
 
 Invariant: this module converts in memory and writes nothing. The first save of the daemon in charge has today's format.
 """
 
 import glob
 import os
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
+from typing import Annotated
 
 import msgspec
 from msgspec.structs import replace
 
+from balancer.admin.authors import NOBODY, Author
 from balancer.config import model
 from balancer.config.renames import Address, address_of
 from balancer.daemon.saved_state import saved_decisions
 from balancer.disk.saved_json import UnreadableJsonError, decode, version_of
 from balancer.fleet.decisions.backend_change import LiveChange
-from balancer.fleet.decisions.decision import Decision
+from balancer.fleet.decisions.decision import Decision, decisions_of
 from balancer.fleet.decisions.deployed import Deployed, addresses_of, named_by, regular
 from balancer.fleet.decisions.deployment import Deployment
 from balancer.fleet.decisions.record import DecisionRecord
@@ -35,6 +38,7 @@ from balancer.fleet.values import Change
 
 TOMBSTONE = "live-changes.deleted"  # its time says when the last live change ended
 LEFTOVERS = (TOMBSTONE, "not-restored")
+_SAVED = "saved deployment "
 
 
 class _Change(LiveChange, frozen=True, kw_only=True):
@@ -50,13 +54,59 @@ class _Added(msgspec.Struct, frozen=True):
     deployed: bool = False  # version 1
 
 
+class _Deployed(Deployed, frozen=True, kw_only=True):
+    pool: str
+    was: str = ""
+
+    def decision(self) -> Decision:
+        deployed = Deployed(**{field: getattr(self, field) for field in Deployed.__struct_fields__})
+        was = (self.was, "") if self.was else None
+        return Decision(kind="deployment", pool=self.pool, name="", was=was, deployed=deployed, id=_SAVED + self.pool)
+
+
+class _Mark(msgspec.Struct, frozen=True, kw_only=True):
+    """The last deployment of a pool that a balancer has dealt with. In 0.9.0, `id` is "" for a local one."""
+
+    id: str = ""
+    at: Annotated[float, msgspec.Meta(ge=0, le=1e11)] = 0.0  # it rises with each deployment of the pool
+    has_ended: bool = False
+
+
+class _Marks(msgspec.Struct, frozen=True):
+    marks: dict[str, _Mark] = {}  # 0.9.0
+    known: dict[str, _Mark] = {}
+
+
+class EarlierDeployment(_Mark, frozen=True, kw_only=True):
+    """The content of a key of 0.10.0."""
+
+    record: _Deployed
+    author: Author = NOBODY
+    earlier: tuple[str, ...] = ()  # ids
+    replaced: tuple[Address, ...] = ()
+
+    def decision(self) -> Decision:
+        record = replace(self.record, in_use=True, everywhere=True, version=self.record.version or self.id)
+        decision = replace(record, number=len(self.earlier) + 1, replaced=self.replaced).decision()
+        return replace(decision, id=self.id, at=self.at, by=self.author.by, message=self.author.message, is_shared=True)
+
+
+class _Ordered(msgspec.Struct, frozen=True):
+    """Version 3 of the live changes."""
+
+    decisions: tuple[Decision, ...]
+    deployments: tuple[Deployment, ...] = ()
+    deployed: tuple[_Deployed, ...] = ()
+    cluster: int = 0
+
+
 class _Saved(msgspec.Struct, frozen=True):
     """Versions 1 and 2 of the live changes."""
 
     changes: tuple[_Change, ...]
     added: tuple[_Added, ...]
     deployments: tuple[Deployment, ...] = ()
-    deployed: tuple[Deployed, ...] = ()
+    deployed: tuple[_Deployed, ...] = ()
     beside: dict[str, tuple[Address, ...]] = {}  # version 1
 
 
@@ -83,6 +133,9 @@ def copies_beside(default: Path) -> list[Path]:
 def decisions(data: bytes, file: Sequence[model.Pool] = ()) -> DecisionRecord:
     """Read any version. Raises UnreadableJsonError. `file` supplies what was not saved. Call `carried_to` next."""
     version = version_of(data)
+    if version == 3:
+        ordered = decode(data, _Ordered, version)
+        return _record(ordered, (*(each.decision() for each in ordered.deployed), *ordered.decisions), ordered.cluster)
     if version not in (1, 2):
         return saved_decisions.from_bytes(data)
     saved = decode(data, _Saved, version)
@@ -95,10 +148,12 @@ def decisions(data: bytes, file: Sequence[model.Pool] = ()) -> DecisionRecord:
         numbered = tuple(replace(each, id=f"saved {number}") for number, each in enumerate(_decisions_in(saved)))
     except ValueError as error:
         raise UnreadableJsonError(str(error)) from None
+    return _record(saved, (*(each.decision() for each in records), *numbered))
+
+
+def _record(saved: _Saved | _Ordered, ordered: tuple[Decision, ...], cluster: int = 0) -> DecisionRecord:
     return DecisionRecord(
-        decisions=numbered,
-        deployed={each.pool: each for each in records},
-        deployments={each.pool: each for each in saved.deployments},
+        decisions=ordered, deployments={each.pool: each for each in saved.deployments}, cluster=cluster
     )
 
 
@@ -107,7 +162,7 @@ def _decisions_in(saved: _Saved) -> Iterator[Decision]:
         if not added.deployed:
             yield Decision(kind="backend", pool=added.pool, name=added.entry.name, entry=added.entry)
     for change in saved.changes:
-        for decision in () if change.replaced else change.decisions():
+        for decision in () if change.replaced else decisions_of(change):
             yield replace(decision, is_written=change.written, until=change.expires, has_moved=change.has_moved)
 
 
@@ -128,11 +183,54 @@ def with_copy_of_cluster(record: DecisionRecord, data: bytes) -> DecisionRecord:
     return replace(record, decisions=(*drains, *local, *weights), cluster=saved.cluster)
 
 
-def _without(record: Deployed, addresses: Sequence[Address]) -> Deployed:
+def with_marks(live: DecisionRecord, data: bytes) -> DecisionRecord:
+    """Add the content of cluster-deployments.json. Raises UnreadableJsonError."""
+    saved = decode(data, _Marks, 1)
+    ordered = {each.id: each for each in live.decisions}
+    for pool, mark in (saved.marks | saved.known).items():
+        discarded = Decision(kind="deployment", pool=pool, name="", is_on=False, id=_SAVED + pool)
+        own = ordered.get(discarded.id, discarded)
+        if own.deployed is not None and own.deployed.everywhere is None and pool in saved.marks:
+            own = replace(own, deployed=replace(own.deployed, everywhere=bool(mark.id)))
+        ordered[own.id] = replace(own, at=mark.at, awaits="" if mark.has_ended else mark.id)
+    return replace(live, decisions=tuple(ordered.values()))
+
+
+def with_earlier_keys(
+    live: DecisionRecord, shared: Sequence[Decision], keys: Collection[EarlierDeployment] | None
+) -> list[Decision]:
+    """Return the cluster's decisions, with the deployments that only keys of 0.10.0 have. These get no signature.
+
+    `keys` is None until they are read. If both forms exist, an earlier key counts only if it continues the other.
+    """
+    signed = [each for each in shared if not each.is_unconverted]
+    if keys is None:
+        known = (each for each in live.decisions if each.is_unconverted)
+        return [*(each for each in known if not _rivals(each, signed)), *signed]
+    earlier = ((key.decision(), key.earlier) for key in keys if not key.has_ended)
+    return [*signed, *(each for each, ids in earlier if _rivals(each, signed).issubset(ids))]
+
+
+def _rivals(deployment: Decision, shared: Sequence[Decision]) -> set[str]:
+    places = {deployment.place, deployment.was} - {None}
+    return {each.id for each in shared if each.kind == "deployment" and not places.isdisjoint((each.place, each.was))}
+
+
+def in_order_of_marks(live: DecisionRecord) -> DecisionRecord:
+    """A saved deployment stays in force if an earlier key has an older one."""
+    ordered = {each.id: each for each in live.decisions}
+    for each in live.decisions:
+        own = ordered.get(_SAVED + each.pool)
+        if own and each.is_unconverted and each.at <= own.at:
+            ordered[own.id] = replace(ordered.pop(own.id), awaits=own.awaits or each.id)
+    return replace(live, decisions=tuple(ordered.values()))
+
+
+def _without(record: _Deployed, addresses: Sequence[Address]) -> _Deployed:
     return replace(record, backends=tuple(entry for entry in record.backends if address_of(entry) not in addresses))
 
 
-def _completed(record: Deployed, pool: model.Pool | None) -> Deployed:
+def _completed(record: _Deployed, pool: model.Pool | None) -> _Deployed:
     """Such a record has only the addresses of the file, and none with weight 0."""
     if record.written:
         return record
@@ -142,7 +240,7 @@ def _completed(record: Deployed, pool: model.Pool | None) -> Deployed:
     return replace(record, written=tuple(written))
 
 
-def _records_from(saved: _Saved, pools: Mapping[str, model.Pool]) -> Iterator[Deployed]:
+def _records_from(saved: _Saved, pools: Mapping[str, model.Pool]) -> Iterator[_Deployed]:
     added = [one for one in saved.added if one.deployed]
     replaced = [one for one in saved.changes if one.replaced]
     for name in sorted({one.pool for one in added + replaced}):
@@ -153,4 +251,4 @@ def _records_from(saved: _Saved, pools: Mapping[str, model.Pool]) -> Iterator[De
             written, kept = former, ()
         if backends := kept + tuple(one.entry for one in added if one.pool == name):
             named = named_by(model.Pool(name=name, backends=written))
-            yield Deployed(pool=name, backends=backends, file=named, former=former)
+            yield _Deployed(pool=name, backends=backends, file=named, former=former)

@@ -8,18 +8,16 @@ from balancer.disk.saved_json import decode
 from balancer.fleet.clock_reading import Reading
 from balancer.fleet.countdowns import Countdown
 from balancer.fleet.decisions.decision import Decision
-from balancer.fleet.decisions.deployed import Deployed
 from balancer.fleet.decisions.deployment import Deployment
 from balancer.fleet.decisions.record import DecisionRecord, Position
 
-VERSION = 3
+VERSION = 4
 
 
 class _Saved(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     version: int
     decisions: tuple[Decision, ...]
     deployments: tuple[Deployment, ...] = ()
-    deployed: tuple[Deployed, ...] = ()
     cluster: int = 0
     position: Position = Position()
     countdowns: Mapping[str, Countdown] = {}
@@ -31,7 +29,6 @@ def to_bytes(live: DecisionRecord) -> bytes:
         version=VERSION,
         decisions=live.decisions,
         deployments=tuple(live.deployments.values()),
-        deployed=tuple(live.deployed.values()),
         cluster=live.cluster,
         position=live.position,
         countdowns=live.countdowns,
@@ -45,7 +42,6 @@ def from_bytes(data: bytes) -> DecisionRecord:
     saved = decode(data, _Saved, VERSION)
     return DecisionRecord(
         decisions=saved.decisions,
-        deployed={each.pool: each for each in saved.deployed},
         deployments={each.pool: each for each in saved.deployments},
         cluster=saved.cluster,
         position=saved.position,

@@ -14,20 +14,16 @@ from msgspec.structs import replace
 from balancer.config.model import Backend, Pool
 from balancer.config.renames import address_of, is_other_instance
 from balancer.fleet.decisions.decision import Decision
-from balancer.fleet.decisions.deployed import Deployed
-from balancer.fleet.decisions.identity import Names, is_discovered, placed_at
+from balancer.fleet.decisions.identity import Names, is_discovered, placed_at, placed_in
 from balancer.fleet.decisions.record import DecisionRecord, why_unfit
 
 ABSENCE_MAX = 3600.0  # seconds for which a local decision waits for a discovered backend; enough to repair a server
 
 
-def carried_to(
-    live: DecisionRecord, pools: Mapping[str, Pool], now: float = 0.0, *, is_start: bool = False
-) -> tuple[DecisionRecord, list[str]]:
+def carried_to(live: DecisionRecord, pools: Mapping[str, Pool], now: float = 0.0) -> tuple[DecisionRecord, list[str]]:
     """Also returns a text for each decision that ends. `now` is the Unix time. O(decisions and their pools)."""
     carrier = _Carrier(live, pools, now)
     carrier.carry_deployments()
-    carrier.carry_deployed(is_start=is_start)
     carrier.place_decisions()
     return _compacted(carrier.live), carrier.ended
 
@@ -40,8 +36,9 @@ def settled(live: DecisionRecord) -> DecisionRecord:
 
 def _compacted(live: DecisionRecord) -> DecisionRecord:
     """Drop the local decisions that later ones replace, and those that have nothing to end."""
-    last = (*replace(live, removed=frozenset()).last.values(), *live.last.values())  # with and without a rollback
-    counting = {each.id for each in last if each.is_on or each.subject in live.of_cluster}
+    records = (replace(live, removed=frozenset()), live)  # with and without a rollback
+    last = [each for one in records for each in (*one.last.values(), *one.own_deployments.values())]
+    counting = {each.id for each in last if each.is_on or each.awaits or each.subject in live.of_cluster}
     decisions = tuple(each for each in live.decisions if each.is_shared or each.id in counting)
     placed = {each.id: live.placed[each.id] for each in decisions if each.id in live.placed}
     return replace(live, decisions=decisions, placed=placed)
@@ -63,7 +60,7 @@ class _Carrier:
 
     def carry_deployments(self) -> None:
         for name, deployment in self.live.deployments.items():
-            pool = self._written.pool(name)
+            pool = self._written.pool(name) or self._pools.get(deployment.was)
             if pool is not None and _allows(pool, deployment.new + deployment.old + deployment.kept):
                 added = [entry for place, entry in self.live.added.items() if place[0] == name]
                 if continued := deployment.following(pool, added):
@@ -75,26 +72,6 @@ class _Carrier:
             else:
                 self.live = self.live.with_deployment(name, None)
 
-    def carry_deployed(self, *, is_start: bool) -> None:
-        records: dict[str, Deployed] = {}
-        for record in self.live.deployed.values():
-            pool = self._written.pool_of(record)
-            if pool is None and (is_start or record.is_absent):
-                records[record.pool] = replace(record, is_absent=True)
-            elif pool is None and record.in_use:
-                self.ended.append(f"pool {record.pool}: it was removed, so its deployment ends")
-            elif pool is not None and (pool.name != record.pool or pool.name not in records):  # a rename wins
-                records[pool.name] = self._followed(record, pool)
-        self.live = replace(self.live, deployed=records)
-
-    def _followed(self, record: Deployed, pool: Pool) -> Deployed:
-        was = record.pool if record.pool != pool.name else pool.was or record.was
-        followed = replace(record.following(pool), was=was)
-        if record.in_use and not _allows(pool, record.backends):
-            self.ended += record.endings(pool)
-            return replace(followed, in_use=False)
-        return followed
-
     def place_decisions(self) -> None:
         before = self.live
         dated = (each if each.is_shared else before.dated(each) for each in before.decisions)
@@ -104,7 +81,10 @@ class _Carrier:
                 self._placed[decision.id] = before.dated(decision)
             elif decision.kind == "backend":
                 self._place_added(decision)
+            elif decision.kind == "deployment":
+                self._place_deployed(decision)
         with_added = replace(before, placed=dict(self._placed), removed=frozenset(self._removed))
+        self._removed |= _left_deployments(with_added, self._pools)
         names = Names(self._pools, partial(_entries_of, with_added))
         decisions = [self._place(each, names) if each.kind in ("drain", "weight") else each for each in decisions]
         self.live = replace(before, decisions=tuple(decisions), placed=self._placed, removed=frozenset(self._removed))
@@ -117,7 +97,7 @@ class _Carrier:
         return True
 
     def _place_added(self, decision: Decision) -> None:
-        pool = self._written.pool(decision.pool) or self._pools.get((decision.was or decision.place)[0])
+        pool = self._written.pool_of(decision)
         if pool is None or decision.entry is None:
             self._lose(decision, "its pool was removed")
         elif decision.name in self._written.entries(pool):
@@ -126,6 +106,26 @@ class _Carrier:
             self._end(decision, unfit)
         else:
             self._placed[decision.id] = placed_at(decision, pool, decision.entry)
+
+    def _place_deployed(self, decision: Decision) -> None:
+        """A local deployment goes on from what the last file has made of it."""
+        deployed = decision.deployed
+        if not decision.is_shared:
+            present = self.live.placed.get(decision.id, decision)
+            decision, deployed = replace(present, awaits=decision.awaits), present.deployed
+        pool = self._written.pool_of(decision)
+        if pool is None:
+            if decision.id in self._has_applied:
+                self._removed.add(decision.id)
+            if decision.id in self.live.placed and not decision.is_shared and deployed and deployed.in_use:
+                self.ended.append(f"{decision.title}: it was removed, so its deployment ends")
+            return
+        if deployed is not None and not decision.is_shared:
+            if deployed.in_use and not _allows(pool, deployed.backends):
+                self.ended += deployed.endings(pool)
+                deployed = replace(deployed, in_use=False)
+            deployed = deployed.following(pool)
+        self._placed[decision.id] = replace(placed_in(decision, pool), deployed=deployed)
 
     def _place(self, decision: Decision, names: Names) -> Decision:
         """Place a drain or weight. Returns it as the record keeps it."""
@@ -154,6 +154,16 @@ class _Carrier:
             when = " when that is so at all balancers" if decision.is_shared else ""
             title = self.live.placed.get(decision.id, decision).title
             self.ended.append(f"{title}: {reason}, so this setting ends{when}: {decision}")
+
+
+def _left_deployments(live: DecisionRecord, pools: Mapping[str, Pool]) -> set[str]:
+    """Return the ids of the cluster's deployments from which this balancer has returned to its file."""
+    followed = (each for each in live.of_cluster.values() if each.id in live.placed and each.pool not in live.missed)
+    return {
+        each.id
+        for each in followed
+        if each.deployed is not None and each.deployed.is_left_by(live.deployed.get(each.pool), pools[each.pool])
+    }
 
 
 def _entries_of(live: DecisionRecord, pool: Pool) -> tuple[Backend, ...]:

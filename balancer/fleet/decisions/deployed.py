@@ -1,4 +1,4 @@
-"""The result of a pool's last deployment. No I/O.
+"""The content of a finished deployment, and what it makes of a pool of the file. No I/O.
 
 A deployment means "C and D replace A and B". It lasts while the file lists A or B, and other entries serve beside C and
 D. A file with neither ends it. So does one that sends the traffic to E, and keeps A or B only as backups or with
@@ -23,7 +23,6 @@ from balancer.fleet.decisions.backend_change import LiveChange
 
 
 class Deployed(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    pool: str
     backends: tuple[Backend, ...]  # only names and addresses count, and weight 0 for a standby of the file
     file: tuple[Address, ...]  # the regular addresses with a weight, in the last file that was not held back
     # The regular entries of the file at the deployment, in all later spellings. Those in `backends` were kept. Weight 0
@@ -31,11 +30,11 @@ class Deployed(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     written: tuple[Backend, ...] = ()
     former: tuple[Backend, ...] = ()  # they served before the deployment
     former_changes: tuple[LiveChange, ...] = ()  # the weights and drains of the backends that it has taken out
-    was: str = ""  # the former name of its pool, under which an older file finds it
+    replaced: tuple[Address, ...] = ()  # in the cluster: by this deployment or earlier ones; the oldest come first
     version: str = ""
+    number: int = 0  # it rises with each cluster-wide deployment, and shows if a client has put an old value back
     everywhere: bool | None = None  # whether it is the cluster's; None if the balancer had no cluster
     in_use: bool = True
-    is_absent: bool = False  # its pool has left the file, and so was not renamed
     silent: tuple[Address, ...] = ()  # the servers of a newer file that did not answer
 
     @property
@@ -70,19 +69,26 @@ class Deployed(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         written = {address_of(entry): entry for entry in (*replaced, *_respelled_former(self.written, pool))}
         return replace(
             self,
-            pool=pool.name,
-            was=pool.was,
-            is_absent=False,
             backends=_respelled(self.backends, pool),
             written=tuple(written.values()),
             former=_respelled_former(self.former, pool),
         )
+
+    def is_left_by(self, own: Deployed | None, pool: Pool) -> bool:
+        """Whether a balancer, whose last deployment is `own`, serves other backends from its file than these."""
+        deployed = set(addresses_of(self.following(pool).backends))
+        return not (own is not None and own.in_use) and not deployed.issubset(addresses_of(regular(pool.backends)))
 
     def reviewed(self, pool: Pool, answering: Collection[Address]) -> Deployed:
         """Decide between this deployment and `pool`, which was just read from the file."""
         named = named_by(pool)
         if not self.is_contested(pool):
             record = replace(self._without_removed(pool), file=named, silent=())
+            if not self.in_use and self._is_other_release(named):
+                former = (
+                    Backend(name=address_text(*each), host=each[0], port=each[1], path=each[2]) for each in self.file
+                )
+                record = replace(record, former=tuple(former), former_changes=())
             return replace(record, in_use=record.overrides(pool))
         deployed = addresses_of(self.backends)
         silent = tuple(address for address in named if address not in answering)
@@ -95,13 +101,17 @@ class Deployed(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         # The file brings another version, which must not get the cached pages of this one.
         return replace(ended, former=self.backends, former_changes=(), version=f"{self.version}+")
 
-    def warning(self) -> str:
+    def _is_other_release(self, named: Collection[Address]) -> bool:
+        """Whether the file has exchanged all its servers. `--back` then returns to those of the file before."""
+        return bool(named and self.file) and {*self.file, *addresses_of(self.backends)}.isdisjoint(named)
+
+    def warning(self, pool: str) -> str:
         silent = f"the file names {listed(self.silent)}, where no server answered"
         deployed = listed(addresses_of(self.backends))
         if self.in_use:
             return f"{silent}, so the pool keeps the deployed {deployed}"
         if self.former == self.backends:
-            back = command("deploy", self.pool, "--back", *scope_words(self.everywhere))
+            back = command("deploy", pool, "--back", *scope_words(self.everywhere))
             return f"{silent}; {back} returns to {deployed}"
         return silent
 
@@ -177,8 +187,8 @@ class Deployed(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         back = f"{command('deploy', pool.name, '--back', *scope)}, for {listed(addresses_of(self.former))}"
         return Override(pool.name, text, f"{back}. To return to the file: {to_file}")
 
-    def in_words(self) -> str:
-        return " ".join(["deploy", self.pool, *(address_text(*address) for address in addresses_of(self.backends))])
+    def in_words(self, pool: str) -> str:
+        return " ".join(["deploy", pool, *(address_text(*address) for address in addresses_of(self.backends))])
 
     def _missing_in(self, pool: Pool) -> Iterator[Backend]:
         """Yield the deployed backends that the file lacks."""

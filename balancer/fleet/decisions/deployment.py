@@ -29,6 +29,7 @@ from balancer.fleet.decisions.deployed import (
 
 class Deployment(msgspec.Struct, frozen=True, kw_only=True):
     pool: str
+    was: str = ""  # the former name of the pool, to which a rollback of the file returns
     owner: str
     written: tuple[Backend, ...]  # the pool's backends in the file, without `joined`
     old: tuple[Backend, ...]
@@ -84,6 +85,7 @@ class Deployment(msgspec.Struct, frozen=True, kw_only=True):
         return msgspec.structs.replace(
             self,
             pool=pool.name,
+            was=self.was if pool.name == self.pool else self.pool,
             written=written,
             joined=addresses_of(joined),
             old=old,
@@ -122,9 +124,10 @@ class Deployment(msgspec.Struct, frozen=True, kw_only=True):
             for entry in self._staying()
         )
         written = self._covered(on_disk, earlier)
-        result = Deployed(pool=self.pool, was=on_disk.was, backends=backends, file=named, written=written)
+        result = Deployed(backends=backends, file=named, written=written)
         is_needed = any(result.applied_to(pool).backends != pool.backends for pool in (loaded, on_disk))
-        result = msgspec.structs.replace(result, in_use=is_needed, everywhere=self.everywhere)
+        number = (0 if earlier is None else earlier.number) + bool(self.everywhere)
+        result = msgspec.structs.replace(result, in_use=is_needed, everywhere=self.everywhere, number=number)
         replaced = tuple(entry for entry in self.old if self.weights[entry.name])
         if replaced or self.new:
             former = tuple(map(without_settings, replaced + self.kept))

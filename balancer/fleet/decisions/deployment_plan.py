@@ -55,6 +55,7 @@ def planned(live: DecisionRecord, pool: Pool, wanted: Sequence[Backend], owner: 
     version = sha256(owner.encode()).hexdigest()[:16]
     return Deployment(
         pool=pool.name,
+        was=pool.was,
         owner=owner,
         written=pool.backends,
         old=old,

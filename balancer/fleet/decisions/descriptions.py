@@ -49,7 +49,9 @@ def overrides(live: DecisionRecord, file: Mapping[str, model.Pool], now: float) 
     for pool, deployment in live.deployments.items():
         yield Override(pool, str(deployment), command("deploy", pool, "--undo", *scope_words(deployment.everywhere)))
     for pool in replaced_pools(live, file):
-        yield live.deployed[pool].override_of(file[pool])
+        deployed = live.deployed[pool]
+        former = live.former_in_cluster(file[pool]) if deployed.everywhere else deployed.former
+        yield replace(deployed, former=former).override_of(file[pool])
     for decision in _listed(live, now):
         title = f"backend {decision.name}" if decision.pool else decision.title
         remedy = way_back(decision, live) if decision.is_on else _repetition(live.of_cluster[decision.subject], now)
@@ -85,7 +87,7 @@ def _listed(live: DecisionRecord, now: float) -> Iterator[Decision]:
     """An end is listed if it is a local exception from a decision of the cluster."""
     for subject, decision in live.last.items():
         shown_one = decision if decision.is_on else live.of_cluster.get(subject)
-        if shown_one is not None and not shown_one.has_expired(now):
+        if shown_one is not None and decision.kind != "deployment" and not shown_one.has_expired(now):
             yield decision
 
 
@@ -138,7 +140,7 @@ def _drained_name(drain: Decision) -> str:
 
 
 def silent_servers(live: DecisionRecord) -> list[str]:
-    return [f"pool {record.pool}: {record.warning()}" for record in live.deployed.values() if record.silent]
+    return [f"pool {pool}: {record.warning(pool)}" for pool, record in live.deployed.items() if record.silent]
 
 
 def ended_deployments(before: DecisionRecord, after: DecisionRecord, pools: Iterable[model.Pool]) -> Iterator[str]:
@@ -150,14 +152,14 @@ def ended_deployments(before: DecisionRecord, after: DecisionRecord, pools: Iter
 
 def revived_servers(live: DecisionRecord, before: model.Config, after: model.Config) -> Iterator[str]:
     """The copy of a deployed pool has the addresses of the old release. Both configurations include live changes."""
-    replaced = {address: record for record in live.deployed.values() for address in addresses_of(record.originals)}
+    replaced = {address: name for name, record in live.deployed.items() for address in addresses_of(record.originals)}
     if not replaced:
         return
     in_use = {address for pool in before.pools for address in named_by(pool)}
     for pool in after.pools:
         revived = [address for address in named_by(pool) if address in replaced and address not in in_use]
-        if revived and (record := replaced[revived[0]]).pool != pool.name:
+        if revived and (name := replaced[revived[0]]) != pool.name:
             yield (
-                f"pool {pool.name} lists {listed(revived)}, which a deployment has replaced in pool {record.pool}. "
-                f"For the same release and sessions, list {listed(addresses_of(record.backends))}"
+                f"pool {pool.name} lists {listed(revived)}, which a deployment has replaced in pool {name}. "
+                f"For the same release and sessions, list {listed(addresses_of(live.deployed[name].backends))}"
             )

@@ -16,7 +16,6 @@ from balancer.config.model import Backend, Pool
 from balancer.config.model.containers import SUFFIX
 from balancer.config.renames import address_of
 from balancer.fleet.decisions.decision import Decision
-from balancer.fleet.decisions.deployed import Deployed
 
 
 class Names:
@@ -34,11 +33,13 @@ class Names:
     def pool(self, name: str) -> Pool | None:
         return self._pools.get(name) or self._renamed.get(name)
 
-    def pool_of(self, record: Deployed) -> Pool | None:
-        named, former = self.pool(record.pool), self._pools.get(record.was)
-        if former is None or record.is_contested(former):
-            return named
-        return former if named is None or record.is_contested(named) else named
+    def pool_of(self, decision: Decision) -> Pool | None:
+        """Return the pool of an added backend or of a deployment."""
+        named, former = self.pool(decision.pool), self._pools.get((decision.was or decision.place)[0])
+        deployed = decision.deployed
+        if deployed is None or named is None or former is None:
+            return named or former
+        return former if deployed.is_contested(named) and not deployed.is_contested(former) else named
 
     def entries(self, pool: Pool) -> dict[str, Backend]:
         """Return the backends by their present and former names."""
@@ -74,11 +75,8 @@ class Names:
 
 def placed_at(decision: Decision, pool: Pool, entry: Backend) -> Decision:
     """Return `decision` with the names and the entry that its backend has now."""
-    former_pool, former_name = decision.was or decision.place
-    was = (
-        pool.was or (former_pool if decision.pool == pool.name else decision.pool),
-        entry.was or (former_name if decision.name == entry.name else decision.name),
-    )
+    _, former_name = decision.was or decision.place
+    was = _former_pool(decision, pool), entry.was or (former_name if decision.name == entry.name else decision.name)
     former_address = address_of(decision.entry or entry)
     is_told = entry.was in (decision.name, address_text(*former_address))  # another spelling of the same server
     has_moved = former_address != address_of(entry) and not is_told
@@ -91,6 +89,16 @@ def placed_at(decision: Decision, pool: Pool, entry: Backend) -> Decision:
         until=None if decision.is_on else decision.until,
         has_moved=decision.has_moved or (has_moved and not is_discovered(decision, pool)),
     )
+
+
+def placed_in(deployment: Decision, pool: Pool) -> Decision:
+    """Return a deployment with the names that its pool has now."""
+    was = _former_pool(deployment, pool)
+    return replace(deployment, pool=pool.name, was=None if was == pool.name else (was, ""))
+
+
+def _former_pool(decision: Decision, pool: Pool) -> str:
+    return pool.was or ((decision.was or decision.place)[0] if decision.pool == pool.name else decision.pool)
 
 
 def is_discovered(decision: Decision, pool: Pool | None) -> bool:

@@ -1,6 +1,9 @@
-"""The record: all decisions that this balancer knows, in their order, and the deployments of its pools.
+"""The record: all decisions that this balancer knows, in their order, and its deployments under way.
 
 An edit only appends. `carrying` then finds what is in force for a file, and drops what no longer counts.
+
+What a deployment means depends on the file of each balancer, and on the servers that answer it. So the cluster's
+deployment is in force only through a local one that follows it. Until then, it is `missed`.
 
 Invariant: the cluster's decisions stay in the record as the cluster has them, also while a local one overrides them.
 """
@@ -20,7 +23,7 @@ from balancer.config.schema.scalars import shown
 from balancer.fleet.clock_reading import Reading
 from balancer.fleet.countdowns import Countdown
 from balancer.fleet.decisions.backend_change import LiveChange
-from balancer.fleet.decisions.decision import TIME_MAX, Decision, Kind, Subject
+from balancer.fleet.decisions.decision import TIME_MAX, Decision, Kind, Subject, decisions_of, deployment_of, including
 from balancer.fleet.decisions.deployed import Deployed
 from balancer.fleet.decisions.deployment import Deployment, names_of
 
@@ -43,7 +46,6 @@ class DecisionRecord(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     """Each edit returns a new object. So if a change fails, there is nothing to undo."""
 
     decisions: tuple[Decision, ...] = ()  # the last comes last
-    deployed: Mapping[str, Deployed] = {}  # the last finished deployment, by pool
     deployments: Mapping[str, Deployment] = {}  # under way, by pool
     cluster: int = 0  # the id of the cluster that has the shared decisions; 0 if unknown
     position: Position = Position()  # of the shared decisions
@@ -55,7 +57,7 @@ class DecisionRecord(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     removed: frozenset[str] = frozenset()  # the ids of those whose subjects an edit has removed
 
     def __len__(self) -> int:
-        return len(self.decisions) + len(self.deployments) + len(self.deployed)
+        return len(self.decisions) + len(self.deployments)
 
     # ---- what is in force
 
@@ -72,6 +74,22 @@ class DecisionRecord(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         present = (self.placed.get(each.id, each) for each in self.decisions if each.is_shared)
         last = {each.subject: each for each in present}
         return {subject: each for subject, each in last.items() if each.is_on}
+
+    @cached_property
+    def own_deployments(self) -> Mapping[str, Decision]:
+        """The last local decision about the deployment of each pool, also of one that the file lacks."""
+        own = (each for each in self.decisions if each.kind == "deployment" and not each.is_shared)
+        present = (self.placed.get(each.id, each) for each in own if each.id not in self.removed)
+        return {each.pool: each for each in present}
+
+    @cached_property
+    def deployed(self) -> Mapping[str, Deployed]:
+        return {pool: each.deployed for pool, each in self.own_deployments.items() if each.deployed is not None}
+
+    @cached_property
+    def missed(self) -> Mapping[str, Decision]:
+        """The cluster's deployments that this balancer has not followed yet, by pool."""
+        return {each.pool: each for each in self._applying("deployment") if each.is_shared}
 
     def in_force(self, kind: Kind, pool: str, name: str) -> Decision | None:
         decision = self.last.get((kind, pool, name, None))
@@ -94,7 +112,7 @@ class DecisionRecord(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         for each in self._applying("drain", "weight"):
             assert each.entry is not None, "it is placed"
             change = changes.get(each.place) or LiveChange(pool=each.pool, entry=each.entry)
-            changes[each.place] = change.including(each)
+            changes[each.place] = including(change, each)
         return changes
 
     @cached_property
@@ -167,7 +185,7 @@ class DecisionRecord(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         """Append decisions of this balancer. Raises RefusedChangeError."""
         new = tuple(replace(each, id=secrets.token_hex(8), is_shared=False) for each in decisions)
         is_full = sum(not each.is_shared for each in self.decisions) >= DECISIONS_MAX
-        if is_full and any(each.is_on for each in new):
+        if is_full and any(each.is_on and each.kind != "deployment" for each in new):
             raise RefusedChangeError(f"this balancer has {DECISIONS_MAX:,} decisions, the limit; end some first")
         undrained = {each.place for each in new if each.kind == "drain" and not each.is_on and each.address is None}
         kept = (each for each in self.decisions if each.address is None or each.place not in undrained)
@@ -176,8 +194,11 @@ class DecisionRecord(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     def with_shared(self, shared: Sequence[Decision], cluster: int) -> DecisionRecord:
         """Take the cluster's decisions, in the order of their revisions. Those that are new here come last."""
         new = {each.id: each for each in shared}
+        lasting = {each.id for each in shared if not each.is_unconverted}
         known = [new.pop(each.id, None) if each.is_shared else each for each in self.decisions]
-        return replace(self, decisions=(*filter(None, known), *new.values()), cluster=cluster)
+        ordered = sorted((*filter(None, known), *new.values()), key=lambda each: each.awaits in new)
+        decisions = tuple(replace(each, awaits="") if each.awaits in lasting else each for each in ordered)
+        return replace(self, decisions=decisions, cluster=cluster)
 
     def without_local(self, places: Collection[Place], kinds: Sequence[Kind] = ("drain", "weight")) -> DecisionRecord:
         """Forget the decisions of this balancer about these backends."""
@@ -185,8 +206,10 @@ class DecisionRecord(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         return replace(self, decisions=tuple(each for each in self.decisions if each.id not in ending))
 
     def discarded(self) -> DecisionRecord:
-        shared = tuple(each for each in self.decisions if each.is_shared)
-        return replace(self, decisions=shared, deployed={}, deployments={})
+        """A deployment leaves an end behind, or the balancer would follow the cluster's again."""
+        kept = (each for each in self.decisions if each.is_shared or each.kind == "deployment")
+        decisions = tuple(each if each.is_shared else replace(each, is_on=False, deployed=None) for each in kept)
+        return replace(self, decisions=decisions, deployments={}).without_edits_of_deployed()
 
     def about(self, subject: Subject) -> list[Decision]:
         """Return all decisions about `subject`, under any of its names."""
@@ -211,20 +234,38 @@ class DecisionRecord(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         deployments = {**self.deployments, pool: deployment}
         return replace(self, deployments={name: each for name, each in deployments.items() if each is not None})
 
-    def with_result_of(self, deployment: Deployment, file: Sequence[model.Pool] = ()) -> DecisionRecord:
+    def with_deployed(
+        self, pool: str, deployed: Deployed, *, was: str = "", awaits: str | None = None
+    ) -> DecisionRecord:
+        """Append a finished deployment. It awaits what the one before it did, unless `awaits` says otherwise."""
+        decision = Decision(kind="deployment", pool=pool, name="", deployed=deployed)
+        earlier = self.own_deployments.get(pool, decision)
+        former = (was, "") if was else earlier.was
+        return self.with_decisions([replace(decision, was=former, awaits=earlier.awaits if awaits is None else awaits)])
+
+    def with_result_of(
+        self, deployment: Deployment, file: Sequence[model.Pool] = (), *, awaits: str | None = None
+    ) -> DecisionRecord:
         """Finish a deployment. `file` has the pools that are on disk."""
         pool = deployment.pool
         ending = tuple(self.changes[pool, name] for name in names_of(deployment.old) if (pool, name) in self.changes)
-        record = deployment.result(self.deployed.get(pool), file, ending)
+        deployed = deployment.result(self.deployed.get(pool), file, ending)
         live = self.without_local({(pool, name) for name in names_of(deployment.old + deployment.new)})
         live = live.with_deployment(pool, None).with_decisions(self.consequences_of(deployment))
-        return replace(live, deployed={**self.deployed, pool: record})
+        return live.with_deployed(pool, deployed, was=deployment.was, awaits=awaits)
 
     def consequences_of(self, deployment: Deployment) -> list[Decision]:
         """At the end of a deployment, added backends leave, and `--back` restores drains and weights."""
         added = (each for each in self._applying("backend") if each.pool == deployment.pool)
         leaving = [replace(each, is_on=False) for each in added if each.entry is not None and not each.entry.backup]
-        return [*leaving, *(each for change in deployment.restored for each in change.decisions())]
+        return [*leaving, *(each for change in deployment.restored for each in decisions_of(change))]
+
+    def former_in_cluster(self, pool: model.Pool) -> tuple[model.Backend, ...]:
+        """Return the target of a cluster-wide `--back`. If the file has ended the deployment, it is the local one."""
+        own, shared = self.deployed.get(pool.name), self.of_cluster.get(deployment_of(pool.name))
+        if shared is None or shared.deployed is None or (own and own.everywhere and shared.id in self.removed):
+            return () if own is None else own.former
+        return shared.deployed.following(pool).former
 
     def without_deployed(self, pool: str, entry: model.Backend) -> DecisionRecord:
         """Raises RefusedChangeError."""
@@ -233,15 +274,21 @@ class DecisionRecord(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         left = tuple(each for each in record.backends if address_of(each) != address_of(entry))
         if not left:
             raise RefusedChangeError(f"{shown(entry.name)} is the last deployed backend; deploy others in its place")
-        return replace(self, deployed={**self.deployed, pool: replace(record, backends=left)})
+        return self.with_deployed(pool, replace(record, backends=left))
 
     def reviewed(self, file: model.Config, answering: Mapping[str, Collection[Address]]) -> DecisionRecord:
         """Let the file take over the pools in `answering`. Call `carried_to` before and afterwards."""
-        records = dict(self.deployed)
+        placed = dict(self.placed)
         for pool in file.pools:
-            if pool.name in answering and pool.name in records and pool.name not in self.deployments:
-                records[pool.name] = records[pool.name].reviewed(pool, answering[pool.name])
-        return replace(self, deployed=records)
+            if pool.name in answering and pool.name in self.deployed and pool.name not in self.deployments:
+                own = self.own_deployments[pool.name]
+                placed[own.id] = replace(own, deployed=self.deployed[pool.name].reviewed(pool, answering[pool.name]))
+        return replace(self, placed=placed)
+
+    def without_edits_of_deployed(self) -> DecisionRecord:
+        """Forget what files have made of the deployments since they were `settled`. A file ends one for good."""
+        settled = {each.id: each for each in self.decisions if each.kind == "deployment" and each.id in self.placed}
+        return replace(self, placed={**self.placed, **settled})
 
 
 def why_unfit(entry: model.Backend, pool: model.Pool) -> str:

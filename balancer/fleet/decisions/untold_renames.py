@@ -9,7 +9,7 @@ from balancer.admin.status import address_text
 from balancer.config.model import Pool
 from balancer.config.renames import Address, Place, address_of
 from balancer.fleet.decisions.decision import Decision
-from balancer.fleet.decisions.deployed import Deployed, addresses_of
+from balancer.fleet.decisions.deployed import addresses_of
 from balancer.fleet.decisions.descriptions import way_back
 from balancer.fleet.decisions.identity import is_discovered
 from balancer.fleet.decisions.record import DecisionRecord
@@ -44,11 +44,11 @@ class Site:
 
 
 def untold_renames(before: Site, after: Site) -> dict[str, str]:
-    """Return the reasons against the edit, by the id of a decision or the name of a deployed pool."""
-    reasons = {name: _against_deployment(record, before, after) for name, record in before.live.deployed.items()}
+    """Return the reasons against the edit, by the id of a decision."""
+    reasons = {each.id: _against_deployment(each, before, after) for each in before.live.own_deployments.values()}
     kept = after.live.removed.union(each.id for each in after.live.decisions)
     for decision in before.live.last.values():
-        applied = decision.is_on and decision.id in before.live.placed
+        applied = decision.is_on and decision.entry is not None and decision.id in before.live.placed
         if applied and decision.id in kept and not is_discovered(decision, before.pools.get(decision.pool)):
             reasons[decision.id] = _against_decision(decision, before, after)
     return {key: reason for key, reason in reasons.items() if reason}
@@ -58,7 +58,7 @@ def untold_spellings(before: DecisionRecord, after: Site, old: Resolved, new: Re
     """Like `untold_renames`, for a server that is now written by its host name in place of its address, or back."""
     for decision in before.last.values():
         is_lost = decision.id in before.placed and decision.id not in after.live.placed
-        if not is_lost or not decision.is_on or decision.kind == "backend":
+        if not is_lost or not decision.is_on or decision.chooses_servers:
             continue
         addresses = {decision.address} if decision.address else set(old.get(decision.place, ()))
         for place, own in new.items():
@@ -69,29 +69,29 @@ def untold_spellings(before: DecisionRecord, after: Site, old: Resolved, new: Re
                 break
 
 
-def _against_deployment(record: Deployed, before: Site, after: Site) -> str:
-    is_followed = any(each.was == record.pool for each in after.pools.values())
-    is_followed |= record.was in after.live.deployed and after.live.deployed[record.was].was == record.pool
-    pool = after.pools.get(record.pool)
-    if not record.in_use or record.is_absent or is_followed or (pool is not None and not record.is_contested(pool)):
+def _against_deployment(own: Decision, before: Site, after: Site) -> str:
+    deployed, pool = own.deployed, after.pools.get(own.pool)
+    is_renamed = after.live.placed.get(own.id, own).pool != own.pool
+    if deployed is None or own.id not in before.live.placed or is_renamed:
         return ""
-    for address in addresses_of(record.originals):
+    if pool is not None and not deployed.is_contested(pool):
+        return ""
+    for address in addresses_of(deployed.originals):
         place = after.new_place(address, before)
-        if place is not None and place[0] != record.pool and (pool is None or place[0] not in before.pools):
-            return _about_deployment(record, address, place[0])
+        if place is not None and place[0] != own.pool and (pool is None or place[0] not in before.pools):
+            return _about_deployment(own.pool, address, place[0])
     return ""
 
 
-def _about_deployment(record: Deployed, address: Address, pool: str) -> str:
+def _about_deployment(former: str, address: Address, pool: str) -> str:
     return (
-        f"pool {record.pool} has a deployment that replaces {address_text(*address)}, which pool {pool} now lists. "
-        f"To keep the deployment, add `was: {json.dumps(record.pool)}` to pool {pool}"
+        f"pool {former} has a deployment that replaces {address_text(*address)}, which pool {pool} now lists. "
+        f"To keep the deployment, add `was: {json.dumps(former)}` to pool {pool}"
     )
 
 
 def _against_decision(decision: Decision, before: Site, after: Site) -> str:
-    if decision.entry is None:
-        return ""
+    assert decision.entry is not None
     address = address_of(decision.entry)
     heir = after.live.placed.get(decision.id)
     if heir is not None and heir.entry is not None:
@@ -166,8 +166,8 @@ def problems(site: Site) -> Iterator[Problem]:
         for place in [each for each in places if each[0] == decision.pool or decision.pool not in site.pools][:1]:
             if place != decision.place:
                 yield DECISION_ORPHANED.problem(_about_rename(decision, place, site))
-    for record in live.deployed.values():
-        if record.is_absent and record.in_use:
+    for name, record in live.deployed.items():
+        if name not in site.pools:
             listed = ((each, *place) for each in addresses_of(record.originals) for place in site.places.get(each, ()))
             for address, pool, _ in [each for each in listed if each[1] not in live.deployed][:1]:
-                yield DECISION_ORPHANED.problem(_about_deployment(record, address, pool))
+                yield DECISION_ORPHANED.problem(_about_deployment(name, address, pool))

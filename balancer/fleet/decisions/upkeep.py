@@ -37,6 +37,18 @@ def deciding(live: DecisionRecord, decisions: Sequence[Decision]) -> Write:
     return Write(touched, lambda stored: [*(each for each in stored if each.subject not in subjects), *new])
 
 
+def deploying(live: DecisionRecord, decisions: Sequence[Decision], *, is_late: bool = False) -> Write:
+    """Store a deployment, unless another balancer has done so. A late one replaces only what this balancer knows."""
+    known = {each.id for each in live.decisions}
+    touched, edit = deciding(live, decisions)
+
+    def once(stored: list[Decision]) -> list[Decision]:
+        is_overtaken = is_late and any(each.id not in known for each in stored)
+        return stored if is_overtaken or any(each.id == decisions[0].id for each in stored) else edit(stored)
+
+    return Write(touched, once)
+
+
 def upkeep(
     live: DecisionRecord, earlier: Mapping[str, Decision], own_name: str, balancers: Collection[str], now: float
 ) -> Iterator[Write]:
@@ -50,6 +62,8 @@ def upkeep(
     surplus = set(islice(ends, max(0, len(shared) - DECISIONS_MAX // 2)))  # ends must not fill the cluster's limit
     for decision in shared:
         present = live.placed.get(decision.id, decision)
+        if decision.is_unconverted:
+            continue
         is_over = decision.id in live.countdowns and now >= live.countdowns[decision.id].latest
         if is_over or last[present.subject] != decision.id or decision.id in surplus:
             yield replacing(decision, None)

@@ -10,6 +10,7 @@ import msgspec
 from balancer.admin.problems.kinds import CUT_OFF, NO_MAJORITY, STOPPING, Problem
 
 VERSION: Final = 1
+FORMAT: Final = 1
 TEXT_MAX: Final = 200
 PROBLEMS_MAX: Final = 5
 INCIDENTS_MAX, COVERED_MAX, SUMMARY_BYTES = 150, 200, 4000  # together less than 11 KB
@@ -25,6 +26,7 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     """The state of one balancer.
 
     - `release`: the version of its program. `version` is that of this format.
+    - `format`: that of the decisions which it reads. 0.10.0 leaves it out.
     - `ready`, `reason`: whether `/readyz` succeeds, and the reason if it does not.
     - `has_listeners`: false for a machine that is only a member of the cluster.
     - `fingerprint`: that of the routes and pools in use (`config.fingerprint`).
@@ -40,6 +42,7 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
 
     version: int = VERSION
     release: _Text
+    format: _Count = 0
     ready: bool = False
     reason: _Text = ""
     has_listeners: bool = True

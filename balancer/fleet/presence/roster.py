@@ -18,7 +18,7 @@ from balancer.fleet.link import ClusterLink, Reached
 from balancer.fleet.presence.differing_pools import Releases
 from balancer.fleet.presence.membership import Membership
 from balancer.fleet.presence.nodes import Nodes
-from balancer.fleet.presence.report import TEXT_MAX, Report, causes_of
+from balancer.fleet.presence.report import FORMAT, TEXT_MAX, Report, causes_of
 from balancer.fleet.presence.reports import NOT_REPORTED, Reports
 from balancer.fleet.values import Mark
 from balancer.transport.scheduling.ticks import sleep_about
@@ -61,6 +61,10 @@ class Roster:
     def last_missing(self) -> list[str]:
         """Like `missing`, but it never waits for the cluster."""
         return [name[:TEXT_MAX] for name in self._names() if name not in self._nodes.live]
+
+    def outdated(self) -> list[str]:
+        """Return the running balancers that have not said that they read today's decisions."""
+        return [name for name, report in self._reports.of_live().items() if report.format < FORMAT]
 
     @property
     def is_current(self) -> bool:

@@ -15,7 +15,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from balancer.admin.authors import Author
+from balancer.admin.authors import NOBODY, Author
 from balancer.admin.changes import RefusedChangeError
 from balancer.clock import monotonic
 from balancer.cluster.store.errors import CoordinationError
@@ -28,7 +28,7 @@ from balancer.fleet.decisions.record import DECISIONS_MAX, DecisionRecord, Posit
 from balancer.fleet.decisions.shared_values import drain_mark, key_of
 from balancer.fleet.host import Decisions
 from balancer.fleet.key_space import KeySpace, Stored, changing
-from balancer.fleet.keys import CHANGES, DECISIONS, POSITION, SIGNED_BACKEND, Put
+from balancer.fleet.keys import CHANGES, DECISIONS, DEPLOYMENTS, POSITION, SIGNED_BACKEND, SIGNED_DEPLOYMENT, Put
 from balancer.fleet.link import Reached
 from balancer.fleet.presence.clocks import Clocks
 from balancer.fleet.protection import Keyring, NotSignedError
@@ -44,6 +44,8 @@ log = get_logger()
 _BATCH_FOR: Final = 0.05  # each batch of changes is saved, and further ones may follow
 _UPKEEP_AGAIN_AFTER: Final = 5.0
 _UPKEEP_EVERY: Final = 600.0  # for decisions that expire
+_UNREACHED: Final = "the cluster does not answer, so nothing was changed ({})"
+_SIGNED: Final = {"backend": SIGNED_BACKEND, "deployment": SIGNED_DEPLOYMENT}
 
 
 class _UncheckedError(Exception):
@@ -80,6 +82,7 @@ class ClusterDecisions:
         self._reported: Mapping[str, Decision] = {}  # the cluster needs no news of these names
         self._signed_with = ""  # the token for which the signatures were checked
         self.is_read = asyncio.Event()
+        self.ignored: list[Decision] = []  # they lack a valid signature
         keys.token.listeners.append(self._stirred.set)  # signatures are verified again
 
     def _stir(self, names: Collection[str]) -> None:
@@ -174,6 +177,7 @@ class ClusterDecisions:
             known = {each.id: each for each in before.decisions if each.is_shared}
             read = tuple(self._newest)
             shared = [each for each in known.values() if not key_of(each).startswith(read)]
+            self.ignored = []
             for prefix in read:
                 stored = (each for value in self._mirrors[prefix].values.values() for each in value)
                 shared += [each for each in stored if self._is_authentic(each, known.get(each.id), ring)]
@@ -191,13 +195,15 @@ class ClusterDecisions:
 
     def _is_authentic(self, decision: Decision, known: Decision | None, ring: Keyring) -> bool:
         """The right to write keys is not the right to choose backends. A known one outlasts a rotation of the token."""
-        if decision.kind != "backend" or not decision.is_on:
+        signed = _SIGNED.get(decision.kind)
+        if signed is None or (decision.kind == "backend" and not decision.is_on):
             return True
-        if known is not None and (known.place, known.entry) == (decision.place, decision.entry):
+        if known is not None and (known.place, *signed.parts(known)) == (decision.place, *signed.parts(decision)):
             return True
         try:
-            SIGNED_BACKEND.verify(key_of(decision), decision, ring)
+            signed.verify(key_of(decision), decision, ring)
         except NotSignedError as error:
+            self.ignored.append(decision)
             if decision.id not in self._unsigned and len(self._unsigned) < DECISIONS_MAX:
                 self._unsigned.add(decision.id)
                 log.warning(events.KEY_IGNORED, part="changes", key=key_of(decision), reason=str(error))
@@ -246,7 +252,7 @@ class ClusterDecisions:
         ring = await self._keys.keyring()
         if (token := ring.signers.full) and token != self._signed_with:
             for each in self._live.changes.decisions:
-                if each.is_shared and each.is_on and (signed := _signed(each, ring)) != each:
+                if each.is_shared and each.is_on and each.signature and (signed := _signed(each, ring)) != each:
                     await self._write(upkeep.replacing(each, signed))
             self._signed_with = token
 
@@ -257,9 +263,23 @@ class ClusterDecisions:
 
         Raises OutOfReachError or RefusedChangeError if nothing was changed, and otherwise UncertainChangeError.
         """
-        if any(each.kind == "backend" and each.is_on for each in decisions) and not (await self._keys.signers()).full:
-            raise RefusedChangeError("a backend for the whole cluster needs `admin.token_file`, or a cluster token")
         new = [replace(each, id=secrets.token_hex(8), by=each.by or self._link.name) for each in decisions]
+        await self.submit(new, upkeep.deciding, author, what)
+
+    async def submit(
+        self,
+        new: Sequence[Decision],
+        writing: Callable[[DecisionRecord, Sequence[Decision]], upkeep.Write],
+        author: Author = NOBODY,
+        what: str = "",
+        *,
+        is_command: bool = True,
+    ) -> None:
+        """Like `decide`, for decisions that have their ids."""
+        if any(each.chooses_servers for each in new) and not (await self._keys.signers()).full:
+            raise RefusedChangeError(
+                f"a {new[0].kind} for the whole cluster needs `admin.token_file`, or a cluster token"
+            )
         key, name = row_of(key_of(new[0]))
         if not self._mirrors[key.prefix].has_room_for(name):
             raise RefusedChangeError(f"the cluster has {DECISIONS_MAX:,} decisions, the limit; end some first")
@@ -267,13 +287,19 @@ class ClusterDecisions:
             uncertain="it is not known whether the cluster has this change ({}). `balancer status` shows it when the "
             "cluster answers again. Repeating the command does no harm",
             refused="the cluster refused the change, and nothing was changed: {}",
-            unreached="the cluster does not answer, so nothing was changed ({}). Traffic is not affected",
+            unreached=f"{_UNREACHED}. Traffic is not affected",
         ) as doubts:
             await self._link.read_promptly(self.is_read.wait())
             entry = [history_put(author, what)] if what else []
-            await self._write(upkeep.deciding(self._live.changes, new), entry, doubts)
+            await self._write(writing(self._live.changes, new), entry, doubts if is_command else None)
         self.clocks.notice(new, are_new=True)
         await self._take()
+
+    async def require_majority(self) -> None:
+        """Raises OutOfReachError."""
+        with suppress(RefusedChangeError):  # a narrow role does not stop a deployment
+            async with changing(uncertain="", refused="", unreached=_UNREACHED):
+                await self._link.read_promptly(self._link.client.get(DEPLOYMENTS.prefix))
 
     async def _write(self, write: upkeep.Write, also: Sequence[Put] = (), doubts: list[str] | None = None) -> bool:
         """Return whether the keys had to change."""
@@ -308,7 +334,7 @@ def _valid_decisions(path: str, stored: KeyValue) -> list[Decision]:
 
 
 def _signed(decision: Decision, ring: Keyring) -> Decision:
-    return SIGNED_BACKEND.sign(key_of(decision), decision, ring) if decision.kind == "backend" else decision
+    return _SIGNED[decision.kind].sign(key_of(decision), decision, ring) if decision.kind in _SIGNED else decision
 
 
 def _log_changes(known: dict[str, Decision], live: DecisionRecord) -> None:

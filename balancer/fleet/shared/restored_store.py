@@ -88,6 +88,6 @@ def _changes(known: DecisionRecord, stored: _ByKey, *, replaces: bool) -> _ByKey
     for each in known.decisions:
         there = wanted[key_of(each)]
         is_needed = each.is_on and not any(other.is_on and other.subject == each.subject for other in there)
-        if each.is_shared and (replaces or is_needed):
+        if each.is_shared and not each.is_unconverted and (replaces or is_needed):
             wanted[key_of(each)] = [*(other for other in there if other.subject != each.subject), each]
     return {path: wanted[path] for path in sorted({*stored, *wanted}) if set(wanted[path]) != set(stored[path])}

@@ -24,7 +24,7 @@ from tests.support.daemons.scripted import Origin, ok
 
 pytestmark = [pytest.mark.ci, pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")]
 
-KEY = base64.b64encode(b"/balancer/deploy/results/web").decode()
+KEY = base64.b64encode(b"/balancer/decisions/deployment/web/").decode()
 
 
 class Site:

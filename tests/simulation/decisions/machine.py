@@ -30,7 +30,6 @@ from balancer.fleet.decisions.deployed import addresses_of
 from balancer.fleet.decisions.record import DecisionRecord
 from balancer.fleet.decisions.shared_values import CHANGES, OTHERS
 from balancer.fleet.key_space import KeySpace
-from balancer.fleet.shared import deployment_keys
 from balancer.fleet.shared.cluster_decisions import ClusterDecisions
 from balancer.fleet.token_watch import TokenWatch
 from tests.simulation.decisions.files import address
@@ -182,7 +181,7 @@ class _Reloader:
 
     def plan(self, file: Config, *, edit: Edit | None = None, discard: bool = False) -> DecisionsPlan:
         plan = self._live.plan(file, discard=discard, edit=edit)
-        return self._live.plan(file, review=_review, edit=edit) if plan.kept.deployed else plan
+        return self._live.plan(file, discard=discard, review=_review, edit=edit) if plan.kept.deployed else plan
 
     def use(self, plan: DecisionsPlan) -> None:
         self.file = plan.file
@@ -228,16 +227,9 @@ class _StoredDeployments(ClusterDeployments):
     def _servers(self) -> Any:
         return _Servers()
 
-    async def read(self) -> None:
-        with suppress(_FollowingError):
-            await self._keys.mirror.follow(lambda: None)
-
     async def follow(self) -> None:
-        if self._keys.changed.is_set():
-            self._keys.changed.clear()
-            self._valid, self._invalid = self._keys.verified(Tokens(TOKEN))
-        if self._valid or self._known:
-            await self._follow_all(Tokens(TOKEN), lambda *_: False)
+        if missed := list(self._live.changes.missed.values()):
+            assert not await self._follow(missed)
 
 
 class _Progress(Struct):
@@ -259,7 +251,7 @@ class _Deployments(Deployments):
         await self._carry_out(order, pool, Author(by=order.owner), in_cluster=everywhere)
 
     def former_in_cluster(self, pool: str) -> list[str]:
-        return [address(address_of(each)[1]) for each in self._former_in_cluster(self._live.written(pool))]
+        return [address(address_of(each)[1]) for each in self._live.changes.former_in_cluster(self._live.written(pool))]
 
 
 async def _tokens() -> Tokens:
@@ -273,7 +265,7 @@ class Machine:
         self, name: str, store: Store, disk: dict[str, Any], file: Config, *, running: set[str], members: Sequence[str]
     ) -> None:
         saved = {key: disk.setdefault(key, _InMemory(Path(key))) for key in ("decisions", "deployment_marks", "copy")}
-        state: Any = SimpleNamespace(**saved, session_secret=saved["copy"])
+        state: Any = SimpleNamespace(**saved, session_secret=saved["copy"], member_data_dir=saved["copy"])
         link: Any = _Link(name, store)
         standings: Any = _Standings()
         unused: Any = SimpleNamespace(record=lambda *_: None)
@@ -295,12 +287,10 @@ class Machine:
             end_tunnels=unused,
             reopen_logs=unused,
         )
-        nodes = SimpleNamespace(name=name, live=running)
-        membership = SimpleNamespace(balancers=lambda: members)
-        keys = deployment_keys.DeploymentKeys(space)
-        parts: Any = SimpleNamespace(deployments=keys, nodes=nodes, link=link, membership=membership)
+        roster = SimpleNamespace(outdated=list)
+        parts: Any = SimpleNamespace(changes=self._changes, keys=space, link=link, roster=roster)
         common = {"reloader": reloader, "health": unused, "state": state}
-        self._stored = _StoredDeployments(parts, self.live, self.operator, names=unused, tokens=_tokens, **common)
+        self._stored = _StoredDeployments(parts, self.live, self.operator, names=unused, **common)
         self.deployments = _Deployments(
             self.live, self.operator, unused, standings=standings, relay=None, stored=self._stored, **common
         )
@@ -310,7 +300,6 @@ class Machine:
     async def connect(self) -> None:
         self._link.is_connected = True
         await self._changes.read()
-        await self._stored.read()
         self._done_with = None
 
     def cut(self) -> None:

@@ -149,6 +149,8 @@ class Oracle:
                     self.blurred.add(identity)
             elif is_checked or (not is_start and view.file.pool(identity)):
                 del view.releases[identity]
+                if identity in self.releases:  # if the pool returns, so does what the cluster still has
+                    view.taken.discard(self.releases[identity].number)
         view.file = file
         if is_checked:
             places = self.places(view)

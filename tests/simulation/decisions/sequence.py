@@ -129,7 +129,7 @@ class Sequence:
         ended = set()
         for identity, release in self._oracle.releases.items():
             mark = f'"deploy {release.number}"'.encode()
-            if any(mark in value and b'"has_ended":true' in value for value in values):
+            if not any(mark in value for value in values):
                 ended.add(identity)
         return ended
 

@@ -14,6 +14,8 @@ from balancer.admin.authors import Author
 from balancer.admin.changes import LiveWeight, NewBackend, OutOfReachError, RefusedChangeError, UnknownBackendError
 from balancer.config import model
 from balancer.fleet.decisions.decision import Decision
+from balancer.fleet.decisions.deployed import Deployed
+from balancer.fleet.decisions.record import Position
 from tests.support.daemons.admin_address import backend, file_of
 from tests.support.running.virtual_loop import run_virtually
 from tests.unit.fleet.deciding_balancer import FILE, Balancer, balancers, file_with
@@ -58,7 +60,12 @@ def test_a_command_acts_where_its_backend_lives(
     tmp_path: Path, entry: model.Backend, lives: str, asked: bool | None, everywhere: bool
 ) -> None:
     async def scenario(balancer: Balancer) -> None:
-        balancer.operator._has_cluster_deployment = lambda pool: lives == "deployed"
+        if lives == "deployed":
+            deployed = Deployed(backends=(entry,), file=())
+            stored = Decision(
+                kind="deployment", pool="web", name="", deployed=deployed, id="1", is_shared=True, signature="s"
+            )
+            balancer.live.take([stored], 0, Position(), {})
         outcome = await balancer.change(drained=True, everywhere=asked, author=Author("alice@n1", "disk full"))
         assert outcome.everywhere == everywhere
         assert balancer.live.values.drained_by("web", "a") == ("cluster" if everywhere else "balancer",)

@@ -41,8 +41,8 @@ def test_only_addresses_are_saved_and_only_once() -> None:
     pool = Pool(name="app", backends=(replace(BLUE, weight=3, max_connections=7),))
     finished = DecisionRecord().with_result_of(planned(DecisionRecord(), pool, [GREEN], "me"))
     saved = json.loads(to_bytes(carried_to(finished, {"app": pool})[0]))
-    assert saved["decisions"] == []
-    assert saved["deployed"][0]["backends"] == [{"name": "green", "host": "green", "port": 80}]
+    (decision,) = saved["decisions"]
+    assert decision["deployed"]["backends"] == [{"name": "green", "host": "green", "port": 80}]
 
 
 @pytest.mark.parametrize(("new", "check_port"), [(GREEN, 9000), (replace(BLUE, name="next", port=81), None)])

@@ -46,7 +46,7 @@ def reloaded(live: DecisionRecord, file: model.Config, now: float = 0.0) -> tupl
 
 
 def restarted(live: DecisionRecord, file: model.Config) -> DecisionRecord:
-    return settled(carried_to(from_bytes(to_bytes(live)), pools_in(file), is_start=True)[0])
+    return settled(carried_to(from_bytes(to_bytes(live)), pools_in(file))[0])
 
 
 def says(live: DecisionRecord, pool: str = "api", name: str = "a") -> tuple[int | None, bool]:
@@ -403,8 +403,8 @@ def test_a_drain_stays_when_the_was_line_is_deleted_and_when_the_older_file_retu
 
 def test_the_rollback_of_a_renamed_pool_keeps_its_added_backend_and_its_deployment() -> None:
     old, new = pools_of("p a1"), pools_of("q<p a1")
-    deployed = Deployed(pool="q", was="p", backends=(backend("d"),), file=(), written=new.pools[0].backends)
-    live = decided(new, added("q", backend("c", port=3)), after=DecisionRecord(deployed={"q": deployed}))
+    deployed = Deployed(backends=(backend("d"),), file=(), written=new.pools[0].backends)
+    live = decided(new, added("q", backend("c", port=3)), after=DecisionRecord().with_deployed("q", deployed, was="p"))
     assert refusals(live, new, old) == []
     assert names(reloaded(live, old)[0].apply(old), "p") == ["d", "c"]
 
@@ -425,8 +425,8 @@ def test_a_drain_is_not_lost_when_another_drained_backend_takes_its_name() -> No
 
 def test_a_server_that_has_got_the_name_of_a_replaced_one_still_serves_after_a_rename() -> None:
     written = OLD.pools[0].backends
-    record = Deployed(pool="p", backends=(backend("d"),), file=(), written=written, former=written)
-    live, _ = reloaded(DecisionRecord(deployed={"p": record}), pools_of("p a3 b2"))
+    record = Deployed(backends=(backend("d"),), file=(), written=written, former=written)
+    live, _ = reloaded(DecisionRecord().with_deployed("p", record), pools_of("p a3 b2"))
     renamed = pools_of("p c3<a b2")
     live, _ = reloaded(live, renamed)
     assert names(live.apply(renamed), "p") == ["c", "d"]

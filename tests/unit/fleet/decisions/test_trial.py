@@ -3,32 +3,62 @@
 import asyncio
 from pathlib import Path
 
-from balancer.config.model import Backend, Config
-from balancer.fleet.decisions.deployed import Deployed
+import pytest
+from msgspec.structs import replace
+
+from balancer.config.model import Config, Pool
+from balancer.fleet.decisions.deployment_plan import planned
 from balancer.fleet.decisions.record import DecisionRecord
-from balancer.fleet.decisions.trial import Trial
+from tests.support.daemons.admin_address import backend, file_of
 from tests.unit.fleet.deciding_balancer import FILE, Balancer, file_with
 
-
-def deployed(**ports: int) -> DecisionRecord:
-    records = {
-        pool: Deployed(pool=pool, backends=(Backend(name="a", host="a", port=port),), file=())
-        for pool, port in ports.items()
-    }
-    return DecisionRecord(deployed=records)
+OLD, NEW = backend("old", port=1), backend("new", port=2)
+WEB = Pool(name="web", backends=(OLD,))
 
 
-def test_ended_and_renamed_deployments_return() -> None:
-    trial = Trial()
-    trial.record(deployed(removed=2, old=3, kept=4), deployed(new=3, kept=4))
-    trial.record(deployed(new=3, kept=4), deployed(new=3))
-    assert trial.undone(deployed(new=3)) == deployed(removed=2, old=3, kept=4)
+def deploy(balancer: Balancer, pool: Pool, percent: int | None = None) -> None:
+    live = balancer.live.changes
+    deployment = planned(live, pool, [NEW], "me")
+    live = (
+        live.with_result_of(deployment)
+        if percent is None
+        else live.with_deployment(pool.name, replace(deployment, percent=percent))
+    )
+    balancer.use(balancer.live.plan(file_of(pool), edit=lambda *_: live))
 
 
-def test_what_an_operator_has_deployed_or_reset_meanwhile_stays() -> None:
-    trial = Trial()
-    trial.record(deployed(removed=2, changed=3, reset=4), deployed(changed=3, reset=4))
-    assert trial.undone(deployed(changed=7, further=8)) == deployed(removed=2, changed=7, further=8)
+def review(live: DecisionRecord, file: Config) -> DecisionRecord:
+    return live.reviewed(file, dict.fromkeys(live.deployed, ()))
+
+
+@pytest.mark.parametrize("percent", [None, 100])
+@pytest.mark.parametrize(
+    "tried",
+    [
+        Pool(name="other", backends=()),
+        replace(WEB, name="www", was="web"),
+        replace(WEB, backends=(backend("x", port=3),)),
+    ],
+)
+def test_ended_and_renamed_deployments_return(tmp_path: Path, tried: Pool, percent: int | None) -> None:
+    balancer = Balancer(None, "n1", tmp_path, file_of(WEB))
+    deploy(balancer, WEB, percent)
+    balancer.live.begin_trial()
+    balancer.use(balancer.live.plan(file_of(tried), review=review))
+    restarted = Balancer(None, "n1", tmp_path, file_of(WEB))
+    balancer.use(balancer.live.plan(file_of(WEB), edit=balancer.live.without_trial))
+    for each in (balancer, restarted):
+        assert [name for name in each.live.backends()["web"] if each.in_use(name)] == ["new"]
+
+
+def test_what_an_operator_has_deployed_meanwhile_stays(tmp_path: Path) -> None:
+    renamed = replace(WEB, name="www", was="web")
+    balancer = Balancer(None, "n1", tmp_path, file_of(WEB))
+    balancer.live.begin_trial()
+    balancer.load(file_of(renamed))
+    deploy(balancer, renamed)
+    balancer.use(balancer.live.plan(file_of(WEB), edit=balancer.live.without_trial))
+    assert list(balancer.live.backends()["web"]) == ["new"]
 
 
 def on_trial(folder: Path, file: Config) -> Balancer:
