@@ -42,6 +42,7 @@ AS_URGENT_AS_MEMBERS = ["nice", f"--adjustment={URGENT}"] if os.geteuid() == 0 e
 
 
 @pytest.mark.ci
+@pytest.mark.real_starts
 def test_the_member_ends_before_its_successor_starts(tmp_path: Path) -> None:
     peer, client = free_ports(2)
     with Daemon(configuration("n1", {"n1": peer}, client, tmp_path / "data"), tmp_path) as daemon:

@@ -34,7 +34,7 @@ def started_early(daemon: Daemon) -> bool:
 
 
 @pytest.mark.ci
-@pytest.mark.parametrize("ending", [signal.SIGTERM, signal.SIGKILL])
+@pytest.mark.parametrize("ending", [signal.SIGTERM, pytest.param(signal.SIGKILL, marks=pytest.mark.real_starts)])
 def test_after_a_restart_the_member_starts_first(tmp_path: Path, ending: signal.Signals) -> None:
     made = alone(tmp_path)
     with Daemon(made, tmp_path) as daemon:

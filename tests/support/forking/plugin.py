@@ -11,18 +11,14 @@ from tests.support.forking.starts import Zygotes
 FORKED = ("tests/integration/", "tests/conformance/", "tests/fuzz/test_endings.py")
 REAL = (
     # the start itself, signals and users
-    "coordination/test_early_member.py",
     "operations/test_current_folder.py",
     "operations/test_fork_server.py",
-    "operations/test_generated_token.py",
     "operations/test_local_commands.py",
     "operations/test_other_user.py",
-    "operations/test_processes.py",
     "operations/test_start.py",
     "operations/test_stop_command.py",
     "operations/test_systemd.py",
     # upgrades and releases
-    "coordination/test_cluster_upgrade.py",
     "operations/test_replaced_package.py",
     "operations/test_upgrade_from_releases.py",
     "releases/test_python_builds.py",
