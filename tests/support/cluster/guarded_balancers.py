@@ -34,14 +34,15 @@ class Guarded(Balancers):
         users: Mapping[str, tuple[str, str]] | None = None,
         peers: Callable[[Mapping[str, int]], Mapping[str, int]] = lambda ports: ports,
     ) -> None:
-        super().__init__(folder, names, extra=lambda _: extra or {})
+        super().__init__(folder, names)
+        self._more = extra or {}
         self._known = {name: f"127.0.0.1:{port}" for name, port in peers(self.peers).items()}
         self.start_all()
         try:
             for name, daemon in self.daemons.items():
                 self.until(partial(daemon.events, "node.joined", node=name))
                 daemon.forget()
-            written = (extra or {}).get("admin", {}).get("token_file")
+            written = self._more.get("admin", {}).get("token_file")
             token = self.daemons[names[0]].token or Path(written).read_text().strip()
             enable_users(self.urls[0], users or {}, self.tls(), admin_token=token)
         except BaseException:
@@ -55,7 +56,7 @@ class Guarded(Balancers):
         file = super().configuration(name)
         tls = {**tls_files(issued(*HOSTS)), "client_auth": "optional"}
         member = {"members": self._known, "bind": f"127.0.0.1:{self.peers[name]}", "tls": tls}
-        return merged(merged(file, {"coordination": {"embedded": member}}), self._extra(name))
+        return merged(merged(file, {"coordination": {"embedded": member}}), self._more)
 
     @staticmethod
     def tls(pair: Pair | None = None) -> Tls:
