@@ -46,6 +46,7 @@ from balancer.daemon.reloading.reload import Reloader
 from balancer.daemon.reloading.replaced_files import ReplacedFiles
 from balancer.daemon.saved_state.applied_decisions import AppliedDecisions
 from balancer.daemon.saved_state.session_history import SessionHistory
+from balancer.daemon.secret_files import read_cluster_token
 from balancer.daemon.sources.all_sources import AllSources
 from balancer.daemon.sources.found_backends import FoundBackends
 from balancer.daemon.sources.source import SourceContext
@@ -108,7 +109,7 @@ class Components:
 
     def _make_credentials(self, *, bind: bool) -> None:
         config, opened = self.config, self._opened
-        token = self.cluster_token = TokenWatch(None if config.coordination is None else config.coordination.token_file)
+        token = self.cluster_token = TokenWatch(config.token_file, read_cluster_token)
         self.parts.include(Task(Stage.ALWAYS, "cluster token", token.run), problems=token.problems)
         generated = None if config.admin.token_file else GeneratedToken(self._state.generated_token)
         self.tokens = self.parts.add(TokenFiles(config.admin, opened.tokens, generated, token))
