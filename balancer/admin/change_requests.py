@@ -119,7 +119,7 @@ class ChangeRequests:
         """Start the installed version, and answer the request when the new version serves."""
         _flags(request, ())
         _no_body(request, "it starts the installed version")
-        return _json(200, {"before": __version__, "version": await self._changes.upgrade()})
+        return _json(200, {"before": __version__, "version": await self._changes.upgrade(author_of(request))})
 
 
 def author_of(request: Request) -> Author:

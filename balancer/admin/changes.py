@@ -157,7 +157,7 @@ class SupervisorChanges(Protocol):
         ends all live changes.
         """
 
-    async def upgrade(self) -> str:
+    async def upgrade(self, author: Author) -> str:
         """Replace the running version by the installed version, if that can serve. Returns the installed version."""
 
     def overrides(self) -> list[Override]:

@@ -18,7 +18,7 @@ _TIMEOUT = 20.0  # seconds; the daemon may wait for the cluster
 @click.option("--json", "as_json", is_flag=True, help="Print JSON instead of a table.")
 @with_daemon_to_read
 def command(daemon: RunningDaemon, last: int | None, as_json: bool) -> None:
-    """List the decisions of operators, such as drains, deployments and pushes. The newest comes last.
+    """List the decisions of operators, such as drains and deployments, and events such as upgrades. The newest is last.
 
     A decision for the cluster has a revision. One with `local` was made for this balancer alone, and other balancers
     do not list it. Exit status: 0 done, also if the cluster does not answer, 1 refused, 2 no daemon reached.

@@ -19,7 +19,7 @@ from balancer.daemon.acme.automatic_certificates import AutomaticCertificates
 from balancer.daemon.admin.admin_view import AdminView
 from balancer.daemon.admin.explanations import Explanations
 from balancer.daemon.admin.generated_token import GeneratedToken
-from balancer.daemon.admin.history_view import history_paths
+from balancer.daemon.admin.history_view import HistoryView
 from balancer.daemon.admin.operator import Operator
 from balancer.daemon.admin.own_report import OwnReport
 from balancer.daemon.admin.process import process_paths
@@ -105,6 +105,7 @@ class Components:
         self._make_backends()
         self._make_reloader(config_path, reload, on_texts)
         self._make_operator(upgrade)
+        self.parts.add(HistoryView(self.operator, self.coordination, has_predecessor=has_predecessor))
         self._make_admin()
 
     def _make_credentials(self, *, bind: bool) -> None:
@@ -268,7 +269,7 @@ class Components:
         self._requests: RequestView = add(RequestView(workers.pull_counters, view.kept, cluster))
         add(Explanations(self._generation, view.backends_of, self.standings.standing, lambda: workers.restrictions))
         add(RestrictionRequests(self.decisions, self.operator, workers, self._generation))
-        paths = process_paths(lambda: self.config, lambda: view.draining) | history_paths(self.history, cluster)
+        paths = process_paths(lambda: self.config, lambda: view.draining)
         ports = partial(port_problems, self.config, self._opened.admin)
         self.parts.include(problems=ports, paths=paths | view.cache.paths)
         hosts = frozenset(self.config.admin.hosts).union(() if self.admin_tls is None else self.admin_tls.names)

@@ -22,6 +22,7 @@ from balancer.fleet.presence.told_incidents import ToldIncidents
 from balancer.fleet.saved.history import History
 from balancer.fleet.saved.session_secret import SessionSecret
 from balancer.fleet.shared.cluster_decisions import ClusterDecisions
+from balancer.fleet.shared.cluster_events import ClusterEvents
 from balancer.fleet.shared.cluster_purges import ClusterPurges
 from balancer.fleet.shared.drained_work import DrainedWork
 from balancer.fleet.shared.history_keys import ClusterHistory
@@ -74,6 +75,7 @@ class ClusterParts:
         self.changes = ClusterDecisions(keys, decisions, self.membership.balancers, host.apply_again)
         self.clocks = self.changes.clocks
         self.history = ClusterHistory(keys, history)
+        self._events = ClusterEvents(keys, history)
         self.drained_work = DrainedWork(keys, self.changes, host.work_at)
         self.limits = SharedLimits(keys, *limit_memory)
         self.purges = ClusterPurges(keys, host)
@@ -126,6 +128,7 @@ class ClusterParts:
         if self.token.path is not None:
             works["token rotation"] = self.rotation.run
         if self.link.embedded or self.token.path is not None:
+            works["cluster events"] = self._events.run
             works["revoked credentials"] = self.revocations.run
         if not self.link.embedded:
             works["cluster roster"] = self.roster.stay_known

@@ -100,6 +100,7 @@ class Run:
         self._name = ""  # of the balancer that the command talks to, if it can fail over
         self._has_begun = False
         self._signals = 0
+        self._message = "; ".join(filter(None, (options.message, "--back" * options.back)))  # for the history
 
     @property
     def _ways_to_end(self) -> str:
@@ -458,6 +459,7 @@ class Run:
     def _undo(self, result: str, text: str) -> str:
         """A target that refuses does not keep the others at a bad version."""
         refusals = []
+        self._message = "; ".join(filter(None, (self._message, text.removeprefix("rolled back: "))))
         for target in self._targets:
             try:
                 if target.is_open:
@@ -524,7 +526,7 @@ class Run:
         while True:
             order = Order(action, self._owner, balancer=target.balancer, **details)
             try:
-                answer = self._daemon.ask(path, "POST", order, timeout=_DAEMON_PATIENCE, message=self._options.message)
+                answer = self._daemon.ask(path, "POST", order, timeout=_DAEMON_PATIENCE, message=self._message)
                 break
             except (NoDaemonError, RefusedError) as error:
                 if not (_may_pass(error) and self._has_begun) or self._signals > 1:

@@ -157,6 +157,7 @@ class RunningMember:
         self._no_founding = "`join: true` forbids a new cluster" if settings.join else settings.no_founding
         self._is_new = False  # whether this is its first start
         self.service: MemberService | None = None
+        self.restore = ""  # the id of the cluster, if this start has founded it from a backup
         self.driver: Driver | None = None
         self.bootstrap: Bootstrap | None = None  # while the first start waits
         self.autopilot: Autopilot | None = None
@@ -352,6 +353,7 @@ class RunningMember:
             await asyncio.to_thread(discard_removed, self._disk, origin)
         if begin.origin.backup is not None:
             await asyncio.to_thread(make_log, self._disk, _identity_of(begin.origin), begin)
+            self.restore = f"{begin.origin.cluster_id:x}"
         storage, recovered = self._make_log(begin)
         await first.begin(begin)
         return begin.recorded(), storage, recovered

@@ -113,6 +113,7 @@ class Operator:
         self._reopen_logs = reopen_logs
         self._one_at_a_time = asyncio.Lock()
         self._reloading = asyncio.Lock()
+        self.upgraded_by = NOBODY
         self.upgrading = False
         """Whether an upgrade is under way. The successor starts with the present state of this daemon. So operators may
         change nothing until the successor serves or has failed.
@@ -387,14 +388,15 @@ class Operator:
             self.history.record(author, "reload --discard-live")
         return result
 
-    async def upgrade(self) -> str:
+    async def upgrade(self, author: Author = NOBODY) -> str:
         async with self._reloading, self._one_at_a_time:  # wait until a change that has begun is complete
             self._refuse_during_upgrade()
-            self.upgrading = True
+            self.upgrading, self.upgraded_by = True, author
         try:
             return await self._upgrade()
         except UpgradeFailedError as error:
             self.upgrading = False
+            self.history.record(author, "upgrade failed")
             raise RefusedChangeError(str(error)) from error
 
     def _refuse_during_upgrade(self) -> None:

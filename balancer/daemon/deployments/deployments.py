@@ -252,6 +252,8 @@ class Deployments:
             await self._operator.edit(pool, partial(self._edited, order, everywhere, pool, on_disk))
             backends = names_of(deployment.new + deployment.kept)
             log.info(events.DEPLOYMENT, pool=pool, action=order.action, percent=deployment.percent, backends=backends)
+        if order.action == "undo":
+            self._record_rollback(deployment, author)
         if order.action != "finish":
             return await self._progress(order, deployment, other_pools, on_disk)
         is_stored, notes = await self._share(deployment, author)
@@ -284,6 +286,14 @@ class Deployments:
         if not is_stored:
             self._operator.history.record(author, what)
         return is_stored, notes
+
+    def _record_rollback(self, deployment: Deployment, author: Author) -> None:
+        pool, history = deployment.pool, self._operator.history
+        what = f"deploy {pool} {' '.join(names_of(deployment.new + deployment.kept))}: rolled back"
+        if deployment.everywhere:
+            history.share(f"{_id_of(deployment)}-{pool}", author, what)
+        else:
+            history.record(author, what)
 
     def _edited(
         self, order: Order, everywhere: bool | None, pool: str, on_disk: Config | None, live: DecisionRecord, _: Config

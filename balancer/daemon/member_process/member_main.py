@@ -181,6 +181,7 @@ class MemberProgram:
                     slow_sync=driver.slow_sync,
                     tolerance=service.tolerance,
                     addresses={member.name: member.address for member in service.members()},
+                    restore=self._member.restore,
                     moved=self._member.moved,
                     foreign=() if self._member.autopilot is None else self._member.autopilot.foreign,
                     spares=tuple(service.spares().values()),

@@ -155,6 +155,7 @@ class Past(Struct, frozen=True, tag=True):
     requests: tuple[RequestRecord, ...] = ()  # the requests that `balancer why` can show
     onsets: dict[str, str] = {}  # a part of `admin.problems.onsets.Onsets.current`
     episodes: bytes = b""  # a part of `daemon.notify.news.Episodes.by_key`, in MessagePack
+    upgrade: tuple[str, str, str] | None = None  # the version of the sender; who has asked for the upgrade, and why
 
 
 class CacheMemory(Struct, frozen=True, tag=True):

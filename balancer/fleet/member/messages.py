@@ -60,6 +60,7 @@ class MemberReport(msgspec.Struct, frozen=True, tag="report"):
     slow_sync: float = 0.0  # seconds that a sync takes, if the disk is slow
     tolerance: Tolerance | None = None
     addresses: dict[str, str] = {}  # of all members, by name
+    restore: str = ""  # the id of the cluster, if this process has founded it from a backup
     moved: str = ""  # advice, if members have new addresses
     foreign: tuple[str, ...] = ()  # the addresses at which members of another cluster run
     spares: tuple[str, ...] = ()  # the names of the members whose absence is no problem

@@ -55,7 +55,7 @@ class Site:
         return f"127.0.0.1:{self.origins[release].port}"
 
     def deploy(self, release: str, *options: str) -> str:
-        words = (self.address(release), "--cluster", "--drain-timeout", "0", *options)
+        words = (self.address(release), "--cluster", "--drain-timeout", "0", "--no-verdict", *options)
         return done(self.daemons["n1"], "deploy", "web", *words)
 
     def restart(self, name: str, *, as_new: bool = False) -> Daemon:

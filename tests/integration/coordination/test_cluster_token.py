@@ -173,6 +173,7 @@ def test_after_a_rotation_a_machine_needs_only_the_new_token(tmp_path: Path, fir
         site.distribute(*NAMES)
         site.until_settled()
         assert site.serving()
+        site.until(lambda: site.done("history").count("rotation of the cluster token") == 2)
 
         if old_program is not None:
             with pytest.raises((NotReachedError, OutcomeUnknownError)):

@@ -207,3 +207,5 @@ def test_a_replaced_machine_needs_only_its_own_file_and_never_uses_the_old_relea
     assert [each for each in failures.pop("n3") if each.kind != "refused"] == []
     assert failures == {}
     fleet.change_members("promote", "n3")
+    history = fleet.finish(fleet.spawn("history"))
+    assert [history.count(f"member n3 was {word}") for word in ("removed", "added")] == [1, 1], history

@@ -91,5 +91,8 @@ def test_no_request_fails_during_a_restore(tmp_path: Path, running: tuple[str, .
         assert site.words(running) == {"later" if running == NAMES else "saved"}
         site.push_word("restored")
         assert site.words(running) == {"restored"}
+        history = site.run("history")
+        assert history.count("restored from a backup") == 1, history
+        assert [history.count(f"upgrade of {name} from ") for name in running] == [1] * len(running), history
         assert [load.failures for load in loads] == [[]] * len(running)
         assert all(load.answered for load in loads)

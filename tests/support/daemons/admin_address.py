@@ -217,7 +217,7 @@ class Supervisor:
         self.reloads.append((dry_run, discard_live))
         return self.result
 
-    async def upgrade(self) -> str:
+    async def upgrade(self, author: Author) -> str:
         if self.fault is not None:
             raise self.fault
         return self.upgraded_to
