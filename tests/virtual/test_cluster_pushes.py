@@ -117,6 +117,14 @@ def test_a_refusal_changes_nothing_and_names_machine_file_and_line(site: Site) -
     assert state() == before
 
 
+def test_a_push_that_would_rename_a_route_in_maintenance_is_refused(site: Site) -> None:
+    site.first.done("maintenance", "word", "--for", "1h")
+    Path("site.yaml").write_text(Path("site.yaml").read_text().replace("name: word", "name: other"))
+    refused = site.first.command("config", "push", "site.yaml")
+    assert (refused.exit_code, 'write `name: "word"`' in refused.stdout) == (1, True), refused.output
+    assert {each.virtual.ask("/word").status for each in site.machines} == {503}
+
+
 def test_a_misnamed_file_does_not_become_a_second_name(site: Site) -> None:
     file = site.write("never", "site-new.yaml")
     refused = site.first.command("config", "push", file)
