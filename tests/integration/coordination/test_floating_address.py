@@ -16,6 +16,7 @@ from tests.support.network.floating_site import ADDRESS, ADDRESS_6, PATIENCE, Ma
 
 pytestmark = [
     pytest.mark.real_part("ip"),
+    pytest.mark.real_starts,
     pytest.mark.skipif(os.geteuid() != 0, reason="only root can give each machine a network of its own"),
 ]
 
