@@ -25,7 +25,7 @@ from balancer.daemon.saved_state.applied_decisions import AppliedDecisions
 from balancer.daemon.saved_state.state_folder import StateFolder
 from balancer.daemon.sources.names.backend_names import BackendNames
 from balancer.fleet.decisions import upkeep
-from balancer.fleet.decisions.decision import Decision
+from balancer.fleet.decisions.decision import Decision, deployment_of
 from balancer.fleet.decisions.deployed import addresses_of, listed, regular
 from balancer.fleet.decisions.record import DecisionRecord
 from balancer.fleet.decisions.shared_deployments import followed, for_cluster, is_replayed
@@ -221,6 +221,14 @@ class ClusterDeployments:
             if deployed and deployed.everywhere and not deployed.is_left_by(deployed, self._live.written(pool)):
                 unstored[pool] = own.awaits
         return unstored
+
+    def leave_to_outdated(self, pool: str) -> bool:
+        """Return whether a balancer of 0.10.0 will store the deployment. If it does not, `run` does so later."""
+        shared = self._live.changes.of_cluster.get(deployment_of(pool))
+        if not self._cluster.roster.outdated() or (shared is not None and not shared.is_unconverted):
+            return False
+        self._store_again_at = monotonic() + CAUGHT_UP_WITHIN
+        return True
 
     def refuse_absent_outdated(self) -> None:
         """A balancer of 0.10.0 learns of a deployment that it has missed only if another one of 0.10.0 stores it."""

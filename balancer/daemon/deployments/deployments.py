@@ -278,6 +278,8 @@ class Deployments:
         is_stored, notes = False, []
         what = self._live.changes.deployed[pool].in_words(pool)
         if self._stored is not None and deployment.everywhere:
+            if self._stored.leave_to_outdated(pool):
+                return False, []
             failure = await self._stored.store(pool, _id_of(deployment), author, what)
             is_stored = not failure
             notes = [f"the deployment could not be stored in the cluster: {failure}"] if failure else []

@@ -40,7 +40,8 @@ class EarlierKeys:
                 with suppress(TimeoutError):
                     await asyncio.wait_for(self._changed.wait(), _LOOK_EVERY if keys else None)
                 roster = self._cluster.roster
-                if keys and roster.is_current and not roster.outdated() and not roster.last_missing():
+                is_needed = not roster.is_current or roster.outdated(with_unreported=True) or roster.last_missing()
+                if keys and not is_needed:
                     await self._convert(await self._read())
 
     async def _read(self) -> dict[KeyValue, EarlierDeployment]:

@@ -35,7 +35,7 @@ _LOOK_EVERY = 0.01
 # The files of the state folder, which is this folder if the configuration has `runtime_dir`:
 LIVE_CHANGES = "live-changes.json"
 SHARED_CHANGES = "cluster-changes.json"
-DEPLOYMENT_MARKS = "cluster-deployments.json"  # which of the stored deployments this balancer has dealt with
+DEPLOYMENT_MARKS = "cluster-deployments.json"  # up to 0.10.0; `old_formats` reads it
 HISTORY = "history.json"  # the local entries of `balancer history`
 REVOCATIONS = "revoked-credentials.json"
 SESSION_HISTORY = "session-history.json"  # the former names of the backends of sticky pools

@@ -62,9 +62,10 @@ class Roster:
         """Like `missing`, but it never waits for the cluster."""
         return [name[:TEXT_MAX] for name in self._names() if name not in self._nodes.live]
 
-    def outdated(self) -> list[str]:
-        """Return the running balancers that have not said that they read today's decisions."""
-        return [name for name, report in self._reports.of_live().items() if report.format < FORMAT]
+    def outdated(self, *, with_unreported: bool = False) -> list[str]:
+        """Return the running balancers that do not read today's decisions."""
+        reports = ((name, each) for name, each in self._reports.of_live().items() if each.format < FORMAT)
+        return [name for name, each in reports if with_unreported or each.reason != NOT_REPORTED]
 
     @property
     def is_current(self) -> bool:

@@ -53,6 +53,9 @@ def test_a_push_a_drain_a_deployment_and_a_rotation_pass(tmp_path: Path, stage: 
         for name, origin in zip(SIDES, (green, blue), strict=True):
             site.done("deploy", "app", f"127.0.0.1:{origin.port}", "--cluster", at=name)
             site.until_all_have("app", "name", [f"127.0.0.1:{origin.port}"])
+        for name, origin in zip(SIDES, (green, blue), strict=True):
+            site.done("deploy", "app", "--back", "--cluster", at=name)
+            site.until_all_have("app", "name", [f"127.0.0.1:{origin.port}"])
         if stage == "token":
             cluster("token", site.token, "--rotate")
             site.distribute(*NAMES)
