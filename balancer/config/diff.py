@@ -132,6 +132,8 @@ def _process(old: model.Config, new: model.Config) -> Iterator[tuple[str, str]]:
     for path, was, now in _fields(old, new, "", (*_SECTIONS, "shared_pools", "root_paths")):
         if path == "containers.entry_points" and _follows_listeners(old, new):
             continue
+        if path == "coordination.embedded.peer" and _follows_dns(old, new):
+            continue
         if _is_for_first_start(path, old, new):
             remark = "only the first start of a member uses this; if it still waits for that, run `balancer upgrade`"
             yield path, f"{path}: {_becomes(path, was, now)}; {remark}"
@@ -144,10 +146,23 @@ def _is_for_first_start(path: str, old: model.Config, new: model.Config) -> bool
     return path in _FIRST_START and _member_address(old) == _member_address(new)
 
 
+def _follows_dns(old: model.Config, new: model.Config) -> bool:
+    """Whether only the family of the member's wildcard changed. DNS decides it, and may have been down at the start."""
+    was, now = _member(old).peer, _member(new).peer
+    address = _member_address(new)
+    has_name = not address.startswith("[") and any(character.isalpha() for character in address)
+    return has_name and was.port == now.port and {was.host, now.host} == {"0.0.0.0", "::"}
+
+
 def _member_address(config: model.Config) -> str:
+    member = _member(config)
+    return member.members[member.name]
+
+
+def _member(config: model.Config) -> model.EmbeddedCluster:
     assert config.coordination is not None
     assert config.coordination.embedded is not None
-    return config.coordination.embedded.members[config.coordination.embedded.name]
+    return config.coordination.embedded
 
 
 def _follows_listeners(old: model.Config, new: model.Config) -> bool:

@@ -182,11 +182,20 @@ class RunningMember:
             return problem
         try:
             async with asyncio.timeout(CONFIRMED_WITHIN):
-                while self.service is None or self.autopilot is None or await self.service.write_failure():
+                while not await self._has_recorded(addresses):
                     await asyncio.sleep(0.1)
         except TimeoutError:
-            return "the move is confirmed, but the cluster does not write yet; see `balancer status`"
+            return "the move is confirmed, but the cluster has not recorded it yet; see `balancer status`"
         return ""
+
+    async def _has_recorded(self, addresses: Collection[str]) -> bool:
+        """Whether the log has the moves that this member knows, and the cluster writes."""
+        service, driver, peers = self.service, self.driver, self._peers
+        if service is None or driver is None or peers is None or self.autopilot is None:
+            return False
+        recorded = places_of(decode_published(driver.replica.node.status().membership.context))
+        is_complete = recorded == peers.places and {place.address for place in recorded.values()}.issuperset(addresses)
+        return is_complete and not await service.write_failure()
 
     async def run(self, stop: asyncio.Event, ready: Callable[[], None] = lambda: None) -> int:
         """Run until `stop` is set or the member fails. Call `ready` once the API answers. Return the exit status.

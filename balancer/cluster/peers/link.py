@@ -273,16 +273,18 @@ async def _open(
         made[0].tls = tls
         return made[0]
 
-    connection: PeerConnection
     try:
         host, port = split_port(address, "10.0.0.1:7001", zero=False)
         async with asyncio.timeout(limits.connect):
-            create = partial(asyncio.get_running_loop().create_connection, begin, ssl=context)
+            loop = asyncio.get_running_loop()
             if is_name(host):
                 sock = await connect_by_name(host, port, seen_at)
-                _, connection = await create(sock=sock, server_hostname=(server_name or host) if context else None)
+                name = (server_name or host) if context else None
+                _, connection = await loop.create_connection(begin, sock=sock, ssl=context, server_hostname=name)
             else:
-                _, connection = await create(host, port, server_hostname=server_name)
+                _, connection = await loop.create_connection(
+                    begin, host, port, ssl=context, server_hostname=server_name
+                )
         made.clear()
     except TimeoutError:
         raise PeerError(Ending(End.LOST, f"no connection within {limits.connect:g} s")) from None

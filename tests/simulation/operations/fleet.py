@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 from balancer.cluster.member.autopilot_rules import MOVED_AFTER, YIELD_AFTER
 from balancer.cluster.member.backups import backup_of, read_survivor
 from balancer.cluster.member.bootstrap import load_origin
+from balancer.cluster.member.bootstrap_rules import decode_members
 from balancer.cluster.member.member import RunningMember
 from balancer.cluster.member.restored_start import prepare
 from tests.simulation.operations.commands import BackupFile
@@ -55,7 +56,7 @@ class Fleet(Operator):
                 self._yield_vote: 3 * (1 < voters < size),
                 self._evict: 2 * bool(self._spares()),
                 self._reboot_all: 1,
-                self._refresh: 2 * (size < 6),
+                self._refresh: 4 * (size == voters),  # otherwise the new machine would raise their number
                 self._move: 2,
                 self._swap: 2 * (size > 1),
                 self._clone_while_cut_off: 2 * (voters > 1 and size < 6),
@@ -235,7 +236,15 @@ class Fleet(Operator):
         await asyncio.sleep(self._rng.choice((0.0, MOVED_AFTER)))
         confirming = asyncio.ensure_future(self._confirm_moves())
         await self._heal()
+        await self._until("the log has the new addresses", self._has_addresses)
         confirming.cancel()
+
+    def _has_addresses(self) -> bool:
+        """Whether all members have applied a membership with the present names and addresses."""
+        members = self._world.members
+        wanted = {(each.status and each.status.id, each.name, each.address) for each in members}
+        known = (decode_members(status.membership.context) if (status := each.status) else () for each in members)
+        return all({(one.node_id, one.name, one.address) for one in each} == wanted for each in known)
 
     async def _confirm_moves(self) -> None:
         """Run the command that the status of any machine prints."""

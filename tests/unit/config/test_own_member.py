@@ -118,6 +118,17 @@ def test_a_member_that_has_joined_by_its_ip_keeps_it_when_a_listed_name_leads_to
     assert (member.name, member.peer) == ("10.0.0.2", Bind(host="10.0.0.2", port=7001))
 
 
+def test_names_with_both_families_are_served_on_both_and_late_dns_prevents_no_reload() -> None:
+    class DualStack(FakeMachine):
+        def route_to(self, host: str) -> Route | None:
+            route = super().route_to(host)
+            return route and route._replace(is_dual_stack=True)
+
+    without_dns, machine = FakeMachine("10.0.0.2", {}, called="lb2.example"), DualStack("10.0.0.2")
+    assert member_of(NAMES, machine).peer == Bind(host="::", port=7001)
+    assert difference(config_of(NAMES, without_dns), config_of(NAMES, machine)).needs_restart == ()
+
+
 def test_a_longer_list_does_not_prevent_a_reload() -> None:
     machine = FakeMachine("10.0.0.3")
     assert difference(config_of("members: [10.0.0.1]", machine), config_of(THREE, machine)).needs_restart == ()
