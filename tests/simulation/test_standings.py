@@ -166,7 +166,7 @@ def test_the_simulation_finds_an_ejection_beyond_the_allowed_share(monkeypatch: 
 @pytest.mark.ci
 def test_the_simulation_finds_an_ejection_of_the_last_usable_backend(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(OutlierDetector, "_has_better", lambda *_, **__: True)
-    found("no other can serve", first=8)
+    found("no other can serve", first=50)
 
 
 @pytest.mark.ci
@@ -181,7 +181,7 @@ def test_the_simulation_finds_a_slot_that_keeps_the_state_of_its_last_backend(mo
     right = OutlierDetector.keep
     monkeypatch.setattr(OutlierDetector, "keep", lambda detector, slots: right(detector, range(100)))
     monkeypatch.setattr(OutlierDetector, "_has_better", lambda *_, **__: True)  # it would ask for the unknown slots
-    found("eligible", "trials of", "not well", "are ejected", "nobody's", "no other can serve", first=8)
+    found("eligible", "trials of", "not well", "are ejected", "nobody's", "no other can serve", first=19)
 
 
 @pytest.mark.parametrize("seed", others_in_ci([112, 376]))

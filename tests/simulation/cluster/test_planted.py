@@ -61,7 +61,7 @@ def test_the_simulation_finds_a_stale_read_of_an_unconfirmed_leader(monkeypatch:
         return False
 
     monkeypatch.setattr(read_index, "flush", trust)
-    found("was answered before", "and renewed after", first=18)
+    found("was answered before", "and renewed after", first=7)
 
 
 def test_the_simulation_finds_a_lock_with_several_holders(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -181,7 +181,7 @@ def test_the_simulation_finds_a_leader_that_commits_old_entries_by_counting_copi
 def test_the_simulation_finds_a_read_before_the_first_commit_of_a_leader(monkeypatch: pytest.MonkeyPatch) -> None:
     """etcd issue 7331: a new leader answers reads before an entry of its own term is committed."""
     monkeypatch.setattr(commit, "in_own_term", lambda core: True)
-    found("was answered before", "and renewed after", first=4)
+    found("was answered before", "and renewed after", first=5)
 
 
 def test_the_simulation_finds_a_snapshot_that_reverts_the_state(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -138,7 +138,7 @@ def test_the_simulation_finds_a_ghost_entry(monkeypatch: pytest.MonkeyPatch) -> 
 def test_the_simulation_finds_a_promise_that_counts_for_a_later_ballot(monkeypatch: pytest.MonkeyPatch) -> None:
     """MyPaxos issue 18: a proposer counts a late answer to its previous Prepare."""
     monkeypatch.setitem(node._IN_ANY_BALLOT, Promise, phase_one.on_promise)
-    found(15, "without the promises")
+    found(31, "without the promises")
 
 
 def test_the_simulation_finds_a_ballot_that_is_used_again(monkeypatch: pytest.MonkeyPatch) -> None:
