@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from balancer import __version__
+from balancer.admin import buffering_reasons
 from balancer.admin.cache import CacheStatus
 from balancer.admin.changes import ReloadResult, UnknownBackendError
 from balancer.admin.coalescing import Coalesced
@@ -59,7 +60,6 @@ from balancer.config.checks.role_advice import ADVICE, pools_of_tcp, pools_witho
 from balancer.config.model import Config, Pool, ResolvedBackend
 from balancer.config.model.pool_table import by_pool
 from balancer.daemon.acme.automatic_certificates import AutomaticCertificates
-from balancer.daemon.admin import buffering_reasons
 from balancer.daemon.admin.alert_series import AlertSeries, resting_pools
 from balancer.daemon.admin.cache_view import CacheView
 from balancer.daemon.admin.fingerprint_view import FingerprintView

@@ -18,7 +18,6 @@ from balancer.daemon.member_process.early_member import EarlyMember, listen, spa
 from balancer.daemon.member_process.move_confirmations import MoveConfirmations
 from balancer.daemon.privileges.privileges import as_starter
 from balancer.daemon.processes.worker_process import describe_end, until_ended
-from balancer.daemon.workers.restart_backoff import RestartBackoff
 from balancer.fleet.member.connections import MemberConnections
 from balancer.fleet.member.messages import (
     REPORT_EVERY,
@@ -41,6 +40,7 @@ from balancer.telemetry.aggregate import Aggregate
 from balancer.telemetry.logs import get_logger
 from balancer.transport.ipc.message_channel import Channel, ChannelError, Received, pair
 from balancer.transport.scheduling.containment import keep_running
+from balancer.transport.scheduling.restart_backoff import RestartBackoff
 from balancer.transport.scheduling.ticks import sleep_about
 from balancer.transport.sockets.listening import BindError, bound, url
 

@@ -35,7 +35,6 @@ from balancer.daemon.processes.worker_process import (
 from balancer.daemon.workers import access_log_file
 from balancer.daemon.workers.installed_package import advice
 from balancer.daemon.workers.listening_sockets import ListeningSockets
-from balancer.daemon.workers.restart_backoff import RestartBackoff
 from balancer.daemon.workers.shared_memory import Area, SharedMemory
 from balancer.daemon.workers.socket_assignment import COMMAND_TIMEOUT, SocketAssignment
 from balancer.daemon.workers.ticket_secret import SharedTicketSecret
@@ -45,6 +44,7 @@ from balancer.telemetry.metrics import FAMILIES
 from balancer.transport.ipc.message_channel import ChannelError, Received
 from balancer.transport.scheduling.background import Background
 from balancer.transport.scheduling.containment import keep_running, report_failure
+from balancer.transport.scheduling.restart_backoff import RestartBackoff
 from balancer.transport.scheduling.shared_lock import SharedLock
 from balancer.transport.sockets import connection_balancing
 

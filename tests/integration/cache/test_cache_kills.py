@@ -13,7 +13,7 @@ from random import Random
 
 import pytest
 
-from balancer.daemon.workers.restart_backoff import STABLE_AFTER
+from balancer.transport.scheduling.restart_backoff import STABLE_AFTER
 from tests.support.daemons.daemon import Daemon, wait_until
 from tests.support.daemons.queries import metric
 from tests.support.daemons.scripted import Message, Origin, Talk, ok

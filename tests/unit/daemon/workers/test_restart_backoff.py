@@ -1,6 +1,6 @@
 """The first restart has no pause, and later pauses become longer. After a stable time, the count begins again."""
 
-from balancer.daemon.workers.restart_backoff import FIRST, LONGEST, STABLE_AFTER, RestartBackoff
+from balancer.transport.scheduling.restart_backoff import FIRST, LONGEST, STABLE_AFTER, RestartBackoff
 
 
 def test_the_first_restart_has_no_pause_and_later_pauses_double_each_time() -> None:
