@@ -70,9 +70,9 @@ class Bug(NamedTuple):
 
 BUGS = (
     Bug(confirm_by_index, "was confirmed", {"raft": 19, "paxos": 112}),
-    Bug(overlook_hung_disks, "status exits with 0, although writes have been impossible", {"raft": 4, "paxos": 14}),
-    Bug(forget_connected_members, "catches up", {"raft": 113, "paxos": 70}),
-    Bug(repeat_guarded_writes, "the position went back", {"raft": 25, "paxos": 35}),
+    Bug(overlook_hung_disks, "status exits with 0, although writes have been impossible", {"raft": 4, "paxos": 29}),
+    Bug(forget_connected_members, "catches up", {"raft": 113, "paxos": 86}),
+    Bug(repeat_guarded_writes, "the position went back", {"raft": 76, "paxos": 42}),
 )
 
 
