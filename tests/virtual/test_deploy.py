@@ -303,8 +303,8 @@ def test_one_command_ends_a_killed_deployment_after_a_restart(
     with virtual_daemon(tmp_path) as virtual:
         virtual.start(file())
         terminal = Terminal(virtual, monkeypatch)
-        assert {call.status for call in virtual.traffic(1, 20)} == {200}
-        assert len(virtual.backend(GREEN).requests) == percent / 5
+        assert {call.status for call in virtual.traffic(5, 20)} == {200}
+        assert len(virtual.backend(GREEN).requests) == percent  # each ticket comes once in 100 requests
         [problem] = virtual.admin("/api/v1/status")["problems"]
         assert f"balancer deploy app {way}" in problem["remedy"]
         assert terminal.deploy(RED) == 1
