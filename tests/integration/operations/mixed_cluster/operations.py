@@ -136,6 +136,38 @@ def deploy_bad_search(site: Site, rng: Random) -> None:
         bad.kill()
 
 
+def deploy_on_baseline(site: Site, rng: Random) -> Server:
+    """Store a deployment of each pool. Returns the replaced server of the search, which still runs."""
+    deploy_shop(site, rng)
+    fleet = site.search_fleet
+    old = rng.choice(fleet.running())
+    fleet.spare().start()
+    _deploy(site, site.search.name, [server for server in fleet.running() if server is not old], ())
+    return old
+
+
+def go_back_at_both_releases(site: Site, old: Server) -> None:
+    """`spared` has been upgraded since `deploy_on_baseline`, and the others have not."""
+    fleet, pool = site.search_fleet, site.search.name
+    deployed = [server for server in fleet.running() if server is not old]
+    assert_serving(site, pool, deployed)
+    for balancer, servers in ((site.spared, fleet.listed), (site.victims[0], deployed)):
+        assert site.command(balancer, "deploy", pool, "--back", "--cluster") == _DEPLOYED
+        assert_serving(site, pool, servers)
+    old.kill()
+    fleet.listed = deployed
+
+
+def assert_serving(site: Site, pool: str, servers: Collection[Server]) -> None:
+    for balancer in site.balancers:
+        assert _by_port(site, balancer, pool).keys() == {server.port for server in servers}, balancer.name
+
+
+def _by_port(site: Site, balancer: Balancer, pool: str) -> dict[int, str]:
+    backends = site.insist(lambda: balancer.pool(pool))["backends"]
+    return {int(backend["address"].rpartition(":")[2]): backend["address"] for backend in backends}
+
+
 def _replace_server(site: Site, pool: str, fleet: Fleet, rng: Random, *options: str) -> None:
     with fleet.changing:
         old = rng.choice(fleet.running())
@@ -161,6 +193,5 @@ def _deploy(site: Site, pool: str, servers: Collection[Server], options: Sequenc
 
 def _addresses(site: Site, pool: str, servers: Collection[Server]) -> list[str]:
     """`deploy` keeps a backend only under the address that the pool has for it, which may be a host name."""
-    backends = site.insist(lambda: site.spared.pool(pool))["backends"]
-    by_port = {int(backend["address"].rpartition(":")[2]): backend["address"] for backend in backends}
+    by_port = _by_port(site, site.spared, pool)
     return [by_port.get(server.port, server.address) for server in servers]

@@ -1,5 +1,6 @@
 """A run: the clients begin, the balancers are upgraded one by one, and then several lanes of actions play at once.
 
+If all begin with the baseline, they first store deployments, and go back while only one of them is upgraded.
 Each balancer includes the shared configuration after its upgrade.
 The seed determines the actions of each lane, but not how the lanes meet.
 """
@@ -71,12 +72,7 @@ class Run:
         self._start_clients()
         self._wait_for_clients()
         time.sleep(self._plan.seconds / 30)  # the old version gets a past
-        for balancer in self.site.balancers:
-            if balancer in self.site.old_balancers:
-                self._upgrade(balancer, planted)
-            if balancer is self.site.spared:
-                pushes.push_first_version(self.site)
-            operations.include_shared(self.site, balancer)
+        self._upgrade_all(planted)
         with ThreadPoolExecutor(len(self._plan.lanes)) as threads:
             lanes = [threads.submit(self._play_lane, lane, self._new_rng()) for lane in self._plan.lanes]
             try:
@@ -130,6 +126,20 @@ class Run:
         more = {"witness: served": 12, "shop: status 200": len(self.users), "locks: grants": 2}
         goals = {what: counts[what] + number for what, number in more.items()}
         assert wait_until(lambda: all(counts[what] >= goals[what] for what in goals), PATIENCE), self.journal.summary()
+
+    def _upgrade_all(self, planted: str) -> None:
+        site = self.site
+        is_all_old = site.old_balancers == site.balancers
+        replaced = operations.deploy_on_baseline(site, self._new_rng()) if is_all_old else None
+        for balancer in site.balancers:
+            if balancer in site.old_balancers:
+                self._upgrade(balancer, planted)
+            if balancer is site.spared:
+                if replaced is not None:
+                    operations.go_back_at_both_releases(site, replaced)
+                pushes.push_first_version(site)
+            operations.include_shared(site, balancer)
+            operations.assert_serving(site, site.shop.name, site.shop_fleet.running())
 
     def _upgrade(self, balancer: Balancer, planted: str) -> None:
         # A member imports gRPC some seconds after its start, and the package must not be half replaced then.
