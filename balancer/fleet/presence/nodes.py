@@ -147,6 +147,7 @@ class Nodes:
         """Write the key of this balancer. If another process uses this name, wait until the name is free."""
         client = self._link.client
         mine = put(self._key, NODES.encode(Node(release=__version__)), lease=lease)
+        self._deleted = 0  # after a restore, an earlier deletion can have a higher revision than this write
         while True:
             answer = await client.txn([missing(self._key)], then=[mine], otherwise=[get(self._key)])
             reached()
