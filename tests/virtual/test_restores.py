@@ -140,3 +140,33 @@ def test_the_drain_of_another_program_outlasts_a_restore(fleet):
         fleet.restore(backup)
         only.virtual.advance(5)
         assert state(only) == (["a"], 200)
+
+
+def test_registered_backends_have_time_to_register_again(fleet):
+    with fleet.machine("n1", "pools: {app: {backends_from: {prefix: /app/}}}") as only:
+        virtual, client = only.virtual, only.client
+        virtual.run(client.put("/app/ended", "10.0.0.9:80"))
+        backup = fleet.backup()
+        virtual.run(client.delete("/app/ended"))
+        for name, address in (("a", BLUE), ("b", GREEN)):
+            virtual.run(client.put(f"/app/{name}", address))
+        virtual.advance(1)
+        fleet.restore(backup)
+        virtual.advance(5)
+        assert only.addresses() == [BLUE, GREEN]
+        virtual.run(client.put("/app/a", BLUE))
+        virtual.run(client.delete("/app/ended"))
+        virtual.advance(15)
+        assert only.addresses() == [BLUE]
+
+
+def test_a_balancer_does_not_keep_writing_to_an_etcd_whose_revision_has_fallen(fleet):
+    with fleet.machine("n1", SITE) as only:
+        virtual, client, backup = only.virtual, only.client, fleet.backup()
+        for _ in range(100):
+            virtual.run(client.put("/other", ""))
+        virtual.run(client.delete("/balancer/nodes/n1"))
+        fleet.restore(backup, "etcd")
+        virtual.loop.jump(10)
+        virtual.advance(5)
+        assert virtual.run(client.get("/balancer/nodes/n1")).version <= 2

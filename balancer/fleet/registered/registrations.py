@@ -12,7 +12,7 @@ import msgspec
 
 from balancer.admin.changes import NewBackend, Weight
 from balancer.cluster.store.access_keys import UNVOUCHED
-from balancer.cluster.store.responses import KeyValue
+from balancer.cluster.store.responses import JUMP_LEAST, KeyValue
 from balancer.config.model import Backend
 from balancer.config.model.pools import REGISTERED_MAX
 from balancer.config.schema import addresses
@@ -123,6 +123,7 @@ class Registrations:
         self._backends: tuple[Backend, ...] | None = ()
         self._problems: dict[bytes, str] = {}
         self._further_problems = 0
+        self._postponed: dict[bytes, KeyValue | None] = {}  # None stands for a deletion
         self._encoded: tuple[object, msgspec.Raw] = None, msgspec.Raw()  # with the `backends` that it was made from
 
     def __len__(self) -> int:
@@ -153,6 +154,7 @@ class Registrations:
 
     def put(self, found: KeyValue) -> bool:
         """Update the registrations after a key was written. Returns whether `backends` may have changed."""
+        self._postponed.pop(found.key, None)
         before = self._entries.get(found.key)
         if before is None and len(self._entries) >= KEYS_MAX:
             self.more = True
@@ -168,6 +170,7 @@ class Registrations:
 
     def delete(self, key: bytes) -> bool:
         """Update the registrations after `key` was deleted. Returns whether `backends` may have changed."""
+        self._postponed.pop(key, None)
         gone = self._entries.pop(key, None)
         self._problems.pop(key, None)
         if gone is None or gone.backend is None:
@@ -175,13 +178,32 @@ class Registrations:
         self._backends = None
         return True
 
-    def replace(self, found: Iterable[KeyValue]) -> bool:
-        """Replace all keys. Returns whether `backends` may have changed."""
+    def replace(self, found: Iterable[KeyValue], revision: int = 0) -> bool:
+        """Replace all keys by those at `revision`. Returns whether `backends` may have changed.
+
+        A restore has lost the newest registrations, and brings ended ones back. The revision jumps in it, so changes of
+        keys from before such a jump wait for `end_postponement`. Meanwhile programs register again, and leases end.
+        """
         now = {one.key: one for one in found}
-        changed = [self.delete(key) for key in self._entries.keys() - now.keys()]
+        recent = revision - JUMP_LEAST // 2 if self._entries else 0
+        gone = {key: entry.created for key, entry in self._entries.items() if key not in now}
+        postponed = {key: one for key, one in now.items() if one.mod_revision < recent}
+        self._postponed = postponed | {key: None for key, created in gone.items() if created < recent}
+        changed = [self.delete(key) for key in gone.keys() - self._postponed.keys()]
         self.more = False
-        changed += [self.put(one) for one in now.values()]
+        changed += [self.put(one) for key, one in now.items() if key not in postponed]
         return any(changed)
+
+    @property
+    def is_postponing(self) -> bool:
+        return bool(self._postponed)
+
+    def end_postponement(self) -> None:
+        for key, found in list(self._postponed.items()):
+            if found is None:
+                self.delete(key)
+            else:
+                self.put(found)
 
     def take_problems(self) -> tuple[list[tuple[str, str]], int]:
         """Return the new problems as (key, text) pairs, and the number of further problems that are not listed."""

@@ -28,6 +28,7 @@ log = get_logger()
 
 REPORT_EVERY = 1.0  # seconds between two reports about invalid keys
 FIRST_READ = 3.0  # seconds for which a reload waits for the keys of a new prefix
+AFTER_RESTORE = 15.0  # seconds for which the known registrations stay; longer than their usual leases
 FOLLOW_EVERY = 0.1  # seconds between two reads of the file that another daemon writes
 
 
@@ -133,8 +134,14 @@ class Discovery(Source):
         known = self._known[pool]
         if known.prefix != prefix:
             known = self._known[pool] = Registrations(prefix)
-        known.replace(answer.kvs)
+        known.replace(answer.kvs, answer.header.revision)
+        if known.is_postponing:
+            asyncio.get_running_loop().call_later(AFTER_RESTORE, self._end_postponement, pool, known)
         self._save_soon(pool)
+        self._stir(pool)
+
+    def _end_postponement(self, pool: str, known: Registrations) -> None:
+        known.end_postponement()
         self._stir(pool)
 
     def _apply(self, pool: str, event: Event) -> None:
