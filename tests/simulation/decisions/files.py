@@ -7,6 +7,8 @@ from itertools import count
 from random import Random
 from typing import NamedTuple
 
+from msgspec import structs
+
 from balancer.config import model
 
 HOST = "10.0.0.1"
@@ -60,14 +62,14 @@ class File:
     def pool(self, identity: int) -> Pool | None:
         return next((pool for pool in self.pools if pool.identity == identity), None)
 
-    def config(self) -> model.Config:
+    def pools_like(self, template: model.Pool) -> tuple[model.Pool, ...]:
         def backend(entry: Entry) -> model.Backend:
             return model.Backend(name=entry.name, was=entry.was, host=HOST, port=entry.port, weight=entry.weight)
 
-        pools = (
-            model.Pool(name=one.name, was=one.was, backends=tuple(map(backend, one.entries))) for one in self.pools
+        return tuple(
+            structs.replace(template, name=one.name, was=one.was, backends=tuple(map(backend, one.entries)))
+            for one in self.pools
         )
-        return model.Config(listeners=(), routes=(), pools=tuple(pools))
 
     def with_pool(self, pool: Pool) -> File:
         return File(tuple(pool if each.identity == pool.identity else each for each in self.pools))

@@ -1,40 +1,45 @@
-"""One balancer, made of the product's own record, commands and cluster parts. Nothing in it runs by itself.
+"""Virtual balancers, as cheap as 10,000 sequences need them. All servers answer.
 
-Stand-ins replace the workers, the disk, the reloader and the store. All servers answer.
+Each is a whole supervisor. But it starts no worker, only the tasks that concern decisions run, its file is not parsed,
+and it does not wait for its disk. The sequence plays the part of the follower of shared configurations.
 """
 
-from collections.abc import Callable, Collection, Iterable, Sequence
-from contextlib import suppress
+import asyncio
+import os
+import shutil
+from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any, NamedTuple
 
-from msgspec import Struct
+import pytest
+from msgspec.structs import replace
 
+from balancer import clock
 from balancer.admin.authors import Author
 from balancer.admin.changes import ReloadResult
 from balancer.admin.deployments import Order
-from balancer.admin.tokens import Tokens
-from balancer.client.errors import NotReachedError
-from balancer.client.kv import Operation
-from balancer.cluster.store.requests import Compare, DeleteRangeRequest, PutRequest, RangeRequest
-from balancer.cluster.store.responses import Event, EventType, KeyValue, RangeResponse, ResponseHeader, TxnResponse
-from balancer.config.model import Backend, Config, Pool
-from balancer.config.renames import address_of
-from balancer.daemon.admin.operator import Operator
-from balancer.daemon.deployments.cluster_deployments import ClusterDeployments
-from balancer.daemon.deployments.deployments import Deployments
-from balancer.daemon.saved_state.applied_decisions import AppliedDecisions, DecisionsPlan, Edit, Review
-from balancer.daemon.saved_state.saved_file import SavedFile
-from balancer.fleet.decisions.deployed import addresses_of
-from balancer.fleet.decisions.record import DecisionRecord
-from balancer.fleet.decisions.shared_values import CHANGES, OTHERS
-from balancer.fleet.key_space import KeySpace
-from balancer.fleet.shared.cluster_decisions import ClusterDecisions
-from balancer.fleet.token_watch import TokenWatch
-from tests.simulation.decisions.files import address
+from balancer.daemon.deployments import cluster_deployments
+from balancer.daemon.loading import loader_main
+from balancer.daemon.loading.loader_messages import GoodConfig
+from balancer.daemon.workers.worker_slots import Workers
+from balancer.fleet.decisions.decision import Decision
+from balancer.fleet.link import RETRY_FIRST
+from balancer.fleet.presence.membership import Membership
+from balancer.routing.restrictions import Restrictions
+from balancer.transport.scheduling.containment import keep_running
+from tests.simulation.decisions.files import HOST, File
+from tests.support.virtual import fleet as virtual_fleet
+from tests.support.virtual.clock import replaced_everywhere
+from tests.support.virtual.daemon import VirtualDaemon
 
-TOKEN = "the admin token"
+_TASKS = {"cluster", "cluster nodes", "cluster changes", "cluster clocks", "missed deployments", "stored deployments"}
+_TEXT = f"""
+log: {{access: off, level: error}}
+routes: [{{name: all, respond: {{status: 200}}}}]
+pools: {{template: {{backends: ["{HOST}:1"]}}}}
+"""
+_PARSED: dict[tuple[str, str], GoodConfig] = {}  # by path and text
 
 
 class State(NamedTuple):
@@ -45,286 +50,165 @@ class State(NamedTuple):
 type Served = dict[tuple[str, int], State]  # by the name of the pool and the port
 
 
-def _config(pools: Iterable[Pool]) -> Config:
-    return Config(listeners=(), routes=(), pools=tuple(pools))
+class Fleet(virtual_fleet.Fleet):
+    """`files` has the file on the disk of each machine."""
+
+    def __init__(self, folder: Path, members: Sequence[str]) -> None:
+        super().__init__(folder)
+        self.files: dict[str, File] = {}
+        self.machines: dict[str, Machine] = {}
+        self._members = members
+
+    @contextmanager
+    def opened(self) -> Iterator[None]:
+        self._begin_world()
+        self.loop = self._world.loop
+        with self._shared, pytest.MonkeyPatch.context() as patch:
+            patch.setattr(os, "fsync", lambda _: None)
+            patch.setattr(loader_main, "read", self._reading(loader_main.read))
+            for name in ("FIRST_READ_WITHIN", "RETURN_WITHIN"):  # each start is cut off
+                patch.setattr(cluster_deployments, name, 0)
+            patch.setattr(Workers, "start", lambda _: asyncio.sleep(0))
+            patch.setattr(Membership, "balancers", lambda _: set(self._members))  # as with an embedded cluster
+            try:
+                with replaced_everywhere("keep_running", keep_running, _keep_needed_running):
+                    yield
+            finally:
+                for name in list(self.machines):
+                    self.stop(name)
+
+    def _reading(self, read: Callable[[str], Any]) -> Callable[..., GoodConfig]:
+        def read_pools(path: str, *_: object) -> GoodConfig:
+            key = path, Path(path).read_text()
+            loaded = _PARSED[key] = _PARSED.get(key) or read(path)
+            pools = self.files[Path(path).parent.name].pools_like(loaded.config.pools[0])
+            return replace(loaded, config=replace(loaded.config, pools=pools))
+
+        return read_pools
+
+    def wipe(self, name: str) -> None:
+        self.stop(name)
+        shutil.rmtree(self.folder / name, ignore_errors=True)
+
+    def start(self, name: str, file: File, *, clock_error: float, boot: str) -> Machine:
+        """It begins cut off."""
+        self.stop(name)
+        self.files[name], folder, stack = file, self.folder / name, ExitStack()
+        folder.mkdir(exist_ok=True)
+        virtual = VirtualDaemon(folder, stack, self._world)
+        virtual.processes.clock_error, virtual.processes.boot = clock_error, boot
+        connected = self.running[name] = virtual_fleet.Machine(virtual, self._patch, self._store, folder)
+        machine = self.machines[name] = Machine(self, name, connected, stack)
+        connected.use_token(virtual_fleet.TOKEN)
+        connected.wire.cut()
+        virtual.start(connected.whole(_TEXT))
+        return machine
+
+    def stop(self, name: str) -> None:
+        if machine := self.machines.pop(name, None):
+            del self.running[name]
+            machine.stack.close()
+            self.loop.call_soon(self._store.service._look_at_leases_later)  # the timer may have been the balancer's
+
+    def decisions(self) -> list[bytes]:
+        return [
+            value for name in ("changes", "decisions", "deploy/results") for value in self.values(f"/balancer/{name}/")
+        ]
+
+    def come_to_rest(self) -> None:
+        def state() -> object:
+            return self._keys.revision, [id(each.live.changes) for each in self.machines.values()]
+
+        for _ in range(20):
+            before = state()
+            self.loop.run_until(bool, 0.06)  # longer than the pause between two batches of decisions
+            if state() == before:
+                return
+        raise AssertionError("the balancers do not come to rest")
 
 
-class Store:
-    def __init__(self) -> None:
-        self.keys: dict[bytes, KeyValue] = {}
-        self.events: list[Event] = []
-        self.revision = 1
-
-    @property
-    def header(self) -> ResponseHeader:
-        return ResponseHeader(cluster_id=1, revision=self.revision)
-
-    def transact(self, compare: Iterable[Compare], operations: Iterable[Operation]) -> bool:
-        if any(self.keys.get(each.key, KeyValue()).mod_revision != each.mod_revision for each in compare):
-            return False
-        self.revision += 1
-        for each in operations:
-            if isinstance(each, DeleteRangeRequest) and self.keys.pop(each.key, None):
-                self.events.append(Event(EventType.DELETE, KeyValue(each.key, mod_revision=self.revision)))
-            elif isinstance(each, PutRequest) and not each.key.startswith(b"/balancer/history/"):
-                old = self.keys.get(each.key, KeyValue(create_revision=self.revision))
-                new = KeyValue(each.key, old.create_revision, self.revision, old.version + 1, each.value)
-                self.keys[each.key] = new
-                self.events.append(Event(kv=new))
-        return True
-
-
-class _FollowingError(Exception):
-    """Ends a call of `follow`, which would never return."""
-
-
-class _Link:
-    """The link and its client."""
-
-    def __init__(self, name: str, store: Store) -> None:
-        self.name = name
-        self.client = self
-        self.is_connected = False
-        self._store = store
-        self._watches: dict[bytes, Callable[[Event], None]] = {}
-        self._delivered = 0
-
-    async def follow(self, prefix: str, *, read: Any, apply: Any, reached: object) -> None:
-        kvs = tuple(kv for key, kv in sorted(self._store.keys.items()) if key.startswith(prefix.encode()))
-        read(RangeResponse(self._store.header, kvs))
-        self._watches[prefix.encode()] = apply
-        self._delivered = len(self._store.events)
-        raise _FollowingError
-
-    def deliver(self) -> bool:
-        events = self._store.events[self._delivered :]
-        self._delivered += len(events)
-        for event in events:
-            for prefix, apply in self._watches.items():
-                if event.kv.key.startswith(prefix):
-                    apply(event)
-        return bool(events)
-
-    async def read_promptly(self, call: Any) -> Any:
-        if not self.is_connected:
-            call.close()
-            raise NotReachedError("cut off")
-        return await call
-
-    async def get(self, key: str) -> KeyValue | None:
-        return self._store.keys.get(key.encode())
-
-    async def range(self, request: RangeRequest) -> RangeResponse:
-        found = self._store.keys.get(request.key)
-        return RangeResponse(self._store.header, () if found is None else (found,))
-
-    async def txn(self, compare: Iterable[Compare], then: Iterable[Operation]) -> TxnResponse:
-        assert self.is_connected
-        succeeded = self._store.transact(compare, then)
-        return TxnResponse(self._store.header, succeeded)
-
-
-class _InMemory(SavedFile):
-    def flush(self) -> None:
-        self.survives_reboot = self.survives_restart = True
-
-
-class _Standings:
-    """What the workers would get. A backend under a new name or address begins without a weight or drain."""
-
-    def __init__(self) -> None:
-        self.entries: dict[tuple[str, str], Backend] = {}
-        self.states: dict[tuple[str, str], State] = {}
-
-    def configure(self, config: Config) -> None:
-        self.entries = {(pool.name, entry.name): entry for pool in config.pools for entry in pool.backends}
-        assert len(self.entries) == sum(len(pool.backends) for pool in config.pools), "two backends have one name"
-
-    def set_live(self, pool: str, name: str, *, weight: int, drained: bool, keeps_sessions: bool) -> None:
-        self.states[pool, name] = State(weight, drained)
-
-    def changed_live(self, pools: Collection[str] | None = None) -> list[tuple[str, str]]:
-        self.states = {place: state for place, state in self.states.items() if place in self.entries}
-        return [place for place in self.states if pools is None or place[0] in pools]
-
-    def _nothing(self, *_: object) -> tuple[()]:
-        return ()
-
-    on_loss = set_drained_addresses = unusable = facts = _nothing
-
-
-class _Servers:
-    async def review(self, live: DecisionRecord, file: Config) -> Review:
-        return _review
-
-    async def any_runs(self, *_: object) -> bool:
-        return True
-
-
-def _review(live: DecisionRecord, file: Config) -> DecisionRecord:
-    answering = {
-        pool.name: addresses_of(pool.backends + live.deployed[pool.name].backends)
-        for pool in file.pools
-        if pool.name in live.deployed
-    }
-    return live.reviewed(file, answering)
-
-
-class _Reloader:
-    """Like `Gatherer` and `Applier`."""
-
-    def __init__(self, live: AppliedDecisions, standings: _Standings) -> None:
-        self._live = live
-        self._standings = standings
-        self.in_use = SimpleNamespace(table=SimpleNamespace(config=_config(())))
-        self.file = _config(())
-
-    def plan(self, file: Config, *, edit: Edit | None = None, discard: bool = False) -> DecisionsPlan:
-        plan = self._live.plan(file, discard=discard, edit=edit)
-        return self._live.plan(file, discard=discard, review=_review, edit=edit) if plan.kept.deployed else plan
-
-    def use(self, plan: DecisionsPlan) -> None:
-        self.file = plan.file
-        self._standings.configure(plan.config)
-        self._live.configure(plan.config)
-        self._live.use(plan)
-
-    async def reapply(self, *, edit: Edit | None = None) -> ReloadResult:
-        self.use(self._live.plan(self.file, edit=edit))
-        return ReloadResult(ok=True, generation=1)
-
-    async def update_pools(self, names: Collection[str], edit: Edit | None = None) -> ReloadResult:
-        part = _config(pool for pool in self.file.pools if pool.name in names)
-        plan = self._live.plan(part, edit=edit, is_part=True)
-        self._live.update_pools(plan, plan.config)
-        backends = self._live.backends()
-        self._standings.entries = {(pool, name): backends[pool][name] for pool in backends for name in backends[pool]}
-        return ReloadResult(ok=True, generation=1)
-
-    async def file_on_disk(self) -> Config:
-        return self.file
-
-    def pool(self, name: str) -> Pool | None:
-        return self._live.written_pools.get(name)
-
-
-class _Changes(ClusterDecisions):
-    async def read(self) -> None:
-        for prefix in (CHANGES, OTHERS):
-            with suppress(_FollowingError):
-                await self._follow(prefix, lambda: None)
-
-    async def take(self) -> None:
-        if self._stirred.is_set():
-            self._stirred.clear()
-            await self._take()
-
-    async def keep_up(self) -> None:
-        await self._write_upkeep()
-
-
-class _StoredDeployments(ClusterDeployments):
-    def _servers(self) -> Any:
-        return _Servers()
-
-    async def follow(self) -> None:
-        if missed := list(self._live.changes.missed.values()):
-            assert not await self._follow(missed)
-
-
-class _Progress(Struct):
-    is_stored: bool = False
-    notes: list[str] = []
-
-
-class _Deployments(Deployments):
-    def _is_udp(self, pool: Pool) -> bool:
-        return False
-
-    def _other_pools(self, *_: object) -> list[str]:
-        return []
-
-    async def _progress(self, *_: object) -> Any:
-        return _Progress()
-
-    async def order(self, pool: str, order: Order, *, everywhere: bool) -> None:
-        await self._carry_out(order, pool, Author(by=order.owner), in_cluster=everywhere)
-
-    def former_in_cluster(self, pool: str) -> list[str]:
-        return [address(address_of(each)[1]) for each in self._live.changes.former_in_cluster(self._live.written(pool))]
-
-
-async def _tokens() -> Tokens:
-    return Tokens(full=TOKEN)
+async def _keep_needed_running(name: str, work: Callable[..., Awaitable[object]], *arguments: object) -> None:
+    if name in _TASKS:
+        await keep_running(name, work, *arguments)
 
 
 class Machine:
-    """A running balancer. `disk` outlasts it, and `running` has the names of those that reach the cluster."""
+    def __init__(self, fleet: Fleet, name: str, connected: virtual_fleet.Machine, stack: ExitStack) -> None:
+        self.virtual = connected.virtual
+        self.stack = stack
+        self._fleet = fleet
+        self._name = name
+        self._wire = connected.wire
 
-    def __init__(
-        self, name: str, store: Store, disk: dict[str, Any], file: Config, *, running: set[str], members: Sequence[str]
-    ) -> None:
-        saved = {key: disk.setdefault(key, _InMemory(Path(key))) for key in ("decisions", "deployment_marks", "copy")}
-        state: Any = SimpleNamespace(**saved, session_secret=saved["copy"], member_data_dir=saved["copy"])
-        link: Any = _Link(name, store)
-        standings: Any = _Standings()
-        unused: Any = SimpleNamespace(record=lambda *_: None)
-        self.live = AppliedDecisions(state.decisions, standings, copy_of_cluster=state.copy)
-        reloader: Any = _Reloader(self.live, standings)
-        self._link: _Link = link
-        self._standings: _Standings = standings
-        self.reloader: _Reloader = reloader
-        space = KeySpace(link, TokenWatch(), _tokens)
-        self._changes = _Changes(space, self.live, lambda: members, reloader.update_pools)
-        self.operator = Operator(
-            self.live,
-            standings,
-            reloader,
-            unused,
-            history=unused,
-            cluster=self._changes,
-            upgrade=unused,
-            end_tunnels=unused,
-            reopen_logs=unused,
-        )
-        roster = SimpleNamespace(outdated=list)
-        parts: Any = SimpleNamespace(changes=self._changes, keys=space, link=link, roster=roster)
-        common = {"reloader": reloader, "health": unused, "state": state}
-        self._stored = _StoredDeployments(parts, self.live, self.operator, names=unused, **common)
-        self.deployments = _Deployments(
-            self.live, self.operator, unused, standings=standings, relay=None, stored=self._stored, **common
-        )
-        self._done_with: object = None
-        self.reloader.use(self.reloader.plan(file))
+    @property
+    def live(self) -> Any:
+        return self.virtual.components.decisions
 
-    async def connect(self) -> None:
-        self._link.is_connected = True
-        await self._changes.read()
-        self._done_with = None
+    @property
+    def operator(self) -> Any:
+        return self.virtual.components.operator
+
+    def run[T](self, call: Coroutine[Any, Any, T]) -> T:
+        return self.virtual.run(call)
+
+    def connect(self) -> None:
+        self._wire.mend()
+        self.virtual.advance(RETRY_FIRST + 0.01)  # a broken watch is noticed only after this pause
+        cluster: Any = self.virtual.components.coordination
+        self.virtual.until(lambda: cluster.changes.is_current and cluster.clocks.is_current, 15)
 
     def cut(self) -> None:
-        self._link.is_connected = False
+        self._wire.snap()
 
-    async def work(self) -> bool:
-        """Do one round of the tasks that follow the cluster. Returns False if nothing has changed since the last."""
-        state = (self.live.changes, self.reloader.file, self.live.is_on_trial)
-        if not self._link.deliver() and state == self._done_with:
-            return False
-        self._done_with = state
-        await self._changes.take()
-        await self._stored.follow()
-        await self._changes.keep_up()
-        return True
+    def reload(self, file: File, *, dry_run: bool = False, discard: bool = False, edit: Any = None) -> ReloadResult:
+        before, self._fleet.files[self._name] = self._fleet.files[self._name], file
+        result: ReloadResult = self.run(self.operator.reload(dry_run=dry_run, discard_live=discard, edit=edit))
+        if dry_run or not result.ok:
+            self._fleet.files[self._name] = before
+        return result
+
+    def refusals_of(self, file: File) -> Sequence[str]:
+        result = self.reload(file, dry_run=True)
+        return () if result.ok else result.problems
+
+    def reload_with_reasons(self, file: File, *, is_ordered: bool) -> tuple[tuple[str, ...], Sequence[str]]:
+        """Return the refusals and the changes. An ordered file is used in spite of its refusals."""
+        if not is_ordered:
+            result = self.reload(file)
+            return ((), result.changes) if result.ok else (tuple(result.problems), ())
+        config = replace(self.virtual.components.config, pools=file.pools_like(self.virtual.components.config.pools[0]))
+        refusals = self.virtual.processes.context().run(self.live.plan, config, edit=self.live.without_trial).refusals
+        result = self.reload(file, edit=self.live.without_trial)
+        assert result.ok, result
+        return refusals, result.changes
+
+    async def block(self, client: str, seconds: float, **how: Any) -> None:
+        """0 seconds end it."""
+        until = clock.wall() + seconds if seconds else None
+        await self.operator.decide(Decision(kind="block", name=client, is_on=bool(seconds), until=until), **how)
+
+    def end_trial(self) -> None:
+        self.virtual.processes.context().run(self.virtual.loop.call_soon, self.live.end_trial)
+        self.virtual.loop.settle()
+
+    def order(self, pool: str, order: Order, *, everywhere: bool) -> None:
+        deployments = self.virtual.components._deployments
+        self.run(deployments._carry_out(order, pool, Author(by=order.owner), in_cluster=everywhere))
+
+    def former_in_cluster(self, pool: str) -> list[str]:
+        return list(self.virtual.admin(f"/api/v1/pools/{pool}/deployment?scope=true&back=true")["former"])
 
     def served(self) -> Served:
-        states = self._standings.states
-        return {
-            (place[0], entry.port): states.get(place) or State(entry.weight, drained=False)
-            for place, entry in self._standings.entries.items()
-        }
+        standings, served = self.virtual.components.standings, {}
+        for pool, entries in self.live.backends().items():
+            for name, entry in entries.items():
+                [facts] = standings.facts(pool, name)
+                served[pool, entry.port] = State(facts.weight, drained=not facts.eligible)
+        return served
 
     def name_of(self, pool: str, port: int) -> str:
         return next(name for name, entry in self.live.backends()[pool].items() if entry.port == port)
 
-    def blocked(self) -> set[str]:
-        return {each.name for each in self.live.changes.restrictions(0.0)}
+    def blocks(self, client: str) -> bool:
+        message = self.virtual.components.workers.restrictions
+        return Restrictions(message.blocks, message.routes, self.virtual.now).is_blocked(client)

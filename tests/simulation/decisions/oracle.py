@@ -78,6 +78,7 @@ class View:
     releases: dict[int, Release] = field(default_factory=dict)  # by pool
     before_trial: dict[int, Release] | None = None
     taken: set[int] = field(default_factory=set)  # the numbers of the cluster's releases
+    taken_before_trial: set[int] = field(default_factory=set)
     own_servers: set[int] = field(default_factory=set)  # it has had local decisions about these
     own_pools: set[int] = field(default_factory=set)
 
@@ -312,7 +313,7 @@ class Oracle:
             elif fact in self.anchors:
                 self._left[fact][name] = self._left[fact].get(name) or fact in view.holding
 
-    def check_cluster(self, stored: bytes) -> None:
+    def check_cluster(self, stored: bytes, over: set[Fact]) -> None:
         """A decision leaves the store when all have removed its server, and not earlier."""
         for fact in list(self.cluster.values()):
             left, anchor = self._left[fact], self.anchors.get(fact)
@@ -320,7 +321,7 @@ class Oracle:
             is_stored = f'"{fact.author}"'.encode() in stored if fact.author else not is_left
             is_certain = anchor is None or self.is_certain(anchor)
             if not is_stored:
-                assert len(left) == len(self.views) or not is_certain, f"the cluster has lost {fact}"
+                assert len(left) == len(self.views) or not is_certain or fact in over, f"the cluster has lost {fact}"
                 del self.cluster[fact.subject]
             elif is_certain:
                 assert not is_left, f"all have removed the server of {fact}, but it stays"
@@ -397,6 +398,3 @@ class Oracle:
                 ports = {each.entry.port for each in places.values() if each.entry.port != each.entry.server}
                 if all(served[key][1] or key[1] in ports for key in others):
                     self.doubtful.add(fact.server)
-
-    def blocked(self, view: View) -> set[int]:
-        return {fact.server for fact in view.last().values() if fact.kind == "block" and fact.value}

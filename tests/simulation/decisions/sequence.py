@@ -7,47 +7,50 @@ an edit reaches one after the other.
 import json
 import re
 from collections import Counter
-from collections.abc import Awaitable, Callable
+from collections.abc import Coroutine
 from contextlib import suppress
 from dataclasses import replace
 from itertools import combinations
 from random import Random
-from typing import Any
+from typing import Any, get_args
 
 from balancer.admin.authors import Author
 from balancer.admin.changes import NewBackend, OutOfReachError, RefusedChangeError
 from balancer.admin.deployments import Order
-from balancer.fleet.decisions.decision import Decision
+from tests.simulation.decisions.durations import Durations
 from tests.simulation.decisions.files import Editor, Entry, File, Place, Pool, address
-from tests.simulation.decisions.machine import Machine, Store
+from tests.simulation.decisions.machine import Fleet, Machine
 from tests.simulation.decisions.oracle import Fact, Oracle, Release, View
+from tests.support.virtual.fleet import Restore
 
 NAMES = ("n1", "n2", "n3")
 STEPS = 16
-_ROUNDS_MAX = 12
+_CLIENT = "192.0.2.7"
+_YEAR = 365 * 86_400
+_CLOCK_ERRORS = (0, 0, 0, 180, -180, 7200, -7200, 20 * _YEAR, -20 * _YEAR)
 _WAS_LINE = re.compile(r'`was: ("[^"]+")` to (pool|backend) ([\w:.]*\w)')
 _NEW_POOL = re.compile(r"is now backend \S+ of pool (\w+)")
-
-type Step = Callable[[], Awaitable[None]]
 
 
 class Sequence:
     """`seen` counts what has happened, and `log` tells it."""
 
-    def __init__(self, seed: int, seen: Counter[str]) -> None:
+    def __init__(self, seed: int, seen: Counter[str], fleet: Fleet) -> None:
         self.log: list[str] = []
         self._seen = seen
         self._rng = Random(seed)
-        self._turns = Random(seed)  # apart, so that the product's number of rounds does not change the steps
         self._editor = Editor(self._rng)
         self._is_shared = self._rng.random() < 0.5
         self._versions = [self._editor.first_file()]
         self._favourite = self._rng.choice(list(self._latest.places))
-        self._store = Store()
+        self._fleet = fleet
+        self._kind_of_restore: Restore = self._rng.choice(get_args(Restore.__value__))
+        self._backups: list[bytes] = []
         self._oracle = Oracle()
-        self._disks: dict[str, dict[str, Any]] = {}
+        self._durations = Durations(self._oracle.views)
+        self._boots: Counter[str] = Counter()
         self._saved_files: dict[str, File] = {}  # the shared text with which a machine starts
-        self._machines: dict[str, Machine] = {}  # those that run
+        self._machines = fleet.machines  # those that run
         self._connected: set[str] = set()
         self._pushed: File | None = None
 
@@ -55,26 +58,31 @@ class Sequence:
     def _latest(self) -> File:
         return self._versions[-1]
 
-    async def play(self) -> None:
+    def play(self) -> None:
         self._note("begin", f"shared={self._is_shared} {self._latest}")
         for name in NAMES:
-            await self._install(name)
-        await self._rest()
+            self._install(name)
+        self._rest()
+        self._back_up()
         steps = [*[self._drain_or_weigh] * 7, *[self._edit] * 7, self._restart, self._restart, self._stop]
         steps += [self._cut, self._mend, self._mend, self._replace_machine, self._block, self._discard]
         if self._rng.random() < 0.4:
             steps += [self._add, self._add, self._delete, self._write_down]
         if self._rng.random() < 0.4:
             steps += [*[self._deploy] * 4, self._write_down]
+        if self._rng.random() < 0.4:
+            steps += [self._back_up, self._back_up, *[self._restore] * 4]
+        if self._rng.random() < 0.4:
+            steps += [*[self._block] * 5, *[self._set_clock] * 3, *[self._wait] * 3, self._restart]
         for _ in range(STEPS):
-            await self._rng.choice(steps)()
-            await self._rest()
+            self._rng.choice(steps)()
+            self._rest()
         if self._pushed is not None:
-            await self._end_push()
-            await self._rest()
+            self._end_push()
+            self._rest()
         for name in NAMES:
-            await self._bring_back(name)
-        await self._rest()
+            self._bring_back(name)
+        self._rest()
         self._seen["servers"] += len(self._latest.places)
         self._seen["servers judged to the end"] += sum(map(self._oracle.is_certain, self._latest.places.values()))
 
@@ -91,18 +99,10 @@ class Sequence:
 
     # ---- the verdicts
 
-    async def _settle(self) -> None:
-        connected = sorted(self._connected)
-        for _ in range(_ROUNDS_MAX):
-            self._turns.shuffle(connected)
-            if not any([await self._machines[name].work() for name in connected]):
-                return
-        raise AssertionError("the balancers do not come to rest")
-
-    async def _rest(self) -> None:
-        await self._settle()
+    def _rest(self) -> None:
+        self._fleet.come_to_rest()
         oracle = self._oracle
-        values = [kv.value for kv in self._store.keys.values()]
+        values = self._fleet.decisions()
         ended = self._ended_releases(values)
         for name in sorted(self._connected):
             view = oracle.views[name]
@@ -111,16 +111,16 @@ class Sequence:
             oracle.review(view)
             if not view.is_on_trial:
                 oracle.report(name, is_latest=view.file == self._latest)
-        oracle.check_cluster(b"".join(values))
+        oracle.check_cluster(b"".join(values), self._durations.over(self._fleet.loop.now))
         served = {name: machine.served() for name, machine in self._machines.items()}
-        for name, machine in self._machines.items():
+        for name in self._machines:
             view = oracle.views[name]
             if name in self._connected:
                 oracle.synchronize(view)
             oracle.review(view)
             differences = list(oracle.differences(view, served[name]))
             assert not differences, f"{name}: {differences}"
-            assert machine.blocked() == {f"192.0.2.{number}" for number in oracle.blocked(view)}, name
+        self._judge_blocks()
         for one, other in combinations(sorted(self._connected), 2):
             if served[one] != served[other] and oracle.views[one].file == oracle.views[other].file:
                 self._explain_difference(one, other)
@@ -132,6 +132,13 @@ class Sequence:
             if not any(mark in value for value in values):
                 ended.add(identity)
         return ended
+
+    def _judge_blocks(self) -> None:
+        self._durations.exchange(self._connected)
+        for name, machine in self._machines.items():
+            is_blocked = self._durations.is_blocked(name, self._fleet.loop.now)
+            self._seen[f"blocked: {is_blocked}"] += 1
+            assert is_blocked in (None, machine.blocks(_CLIENT)), f"{name} must {'not ' * (not is_blocked)}block"
 
     def _explain_difference(self, one: str, other: str) -> None:
         """Only a local decision may make a difference between connected balancers with one file."""
@@ -148,10 +155,10 @@ class Sequence:
 
     # ---- commands
 
-    async def _command(self, name: str, fact: Fact, place: Place | None, call: Awaitable[object]) -> None:
+    def _command(self, name: str, fact: Fact, place: Place | None, call: Coroutine[Any, Any, object]) -> None:
         self._note(fact.kind, "at", name, fact, place and place.entry)
         try:
-            await call
+            self._machines[name].run(call)
         except OutOfReachError:
             assert fact.is_shared
             assert name not in self._connected
@@ -167,7 +174,7 @@ class Sequence:
         served, places = machine.served(), self._oracle.places(view)
         return {server: each for server, each in places.items() if (each.pool.name, each.entry.port) in served}
 
-    async def _drain_or_weigh(self) -> None:
+    def _drain_or_weigh(self) -> None:
         name, machine, view = self._pick()
         places = self._served_places(machine, view)
         if not places:
@@ -182,26 +189,28 @@ class Sequence:
             change = {"weight": value or "file", "drained": None}
         backend = machine.name_of(place.pool.name, place.entry.port)
         call = machine.operator.change(place.pool.name, backend, **change, everywhere=fact.is_shared, author=author)
-        await self._command(name, fact, place, call)
+        self._command(name, fact, place, call)
 
-    async def _block(self) -> None:
+    def _block(self) -> None:
         name, machine, _ = self._pick()
         fact, author = self._fact("block", 0, self._rng.choice([0, 1, 1]), is_shared=self._scope())
-        decision = Decision(kind="block", name="192.0.2.0", is_on=bool(fact.value))
-        await self._command(
-            name, fact, None, machine.operator.decide(decision, everywhere=fact.is_shared, author=author)
+        seconds = self._rng.choice([1500, 4500]) if fact.value else 0
+        self._note("for", seconds)
+        self._durations.decide(
+            fact, self._fleet.loop.now + seconds, name, self._connected if fact.is_shared else {name}
         )
+        self._command(name, fact, None, machine.block(_CLIENT, seconds, everywhere=fact.is_shared, author=author))
 
-    async def _add(self) -> None:
+    def _add(self) -> None:
         name, machine, view = self._pick()
         place = Place(self._rng.choice(view.file.pools), self._editor.new_entry())
         self._favourite = self._rng.choice([self._favourite, place.entry.server])
         fact, author = self._fact("backend", place.entry.server, 1, is_shared=self._scope())
         backend = NewBackend(address=place.entry.name)
         call = machine.operator.add(place.pool.name, backend, everywhere=fact.is_shared, author=author)
-        await self._command(name, fact, place, call)
+        self._command(name, fact, place, call)
 
-    async def _delete(self) -> None:
+    def _delete(self) -> None:
         name, machine, view = self._pick()
         added = [each for each in view.last().values() if each.kind == "backend" and each.value]
         added = [each for each in added if each in view.applied and self._oracle.is_certain(view.applied[each])]
@@ -210,21 +219,21 @@ class Sequence:
             place = view.applied[old]
             fact, author = self._fact("backend", old.server, 0, is_shared=old.is_shared and self._scope())
             call = machine.operator.delete(*place.names, everywhere=fact.is_shared, author=author)
-            await self._command(name, fact, place, call)
+            self._command(name, fact, place, call)
 
-    async def _discard(self) -> None:
+    def _discard(self) -> None:
         name, machine, view = self._pick()
         if view.is_on_trial:
             return
         self._note("discard", "at", name)
-        machine.reloader.use(machine.reloader.plan(view.file.config(), discard=True))
+        assert machine.reload(view.file, discard=True).ok
         view.record = [fact for fact in view.record if fact.is_shared]
         view.own_pools |= view.releases.keys()
         view.releases = {}
 
     # ---- deployments
 
-    async def _deploy(self) -> None:
+    def _deploy(self) -> None:
         name, machine, view = self._pick()
         oracle = self._oracle
         favourite = view.file.places.get(self._favourite)
@@ -250,10 +259,10 @@ class Sequence:
         addresses = [address(entry.port) for entry in target]
         self._note("back" if back else "deploy", pool.name, "at", names, target)
         if back and everywhere:
-            addresses = machine.deployments.former_in_cluster(pool.name)
+            addresses = machine.former_in_cluster(pool.name)
         owner = f"deploy {number}"
         begin = Order("begin", owner, tuple(addresses) if everywhere or not back else (), back=back)
-        if not await self._order_deployment(names, pool.name, begin, everywhere=everywhere):
+        if not self._order_deployment(names, pool.name, begin, everywhere=everywhere):
             return
         release = Release(number=number, pool=pool, backends=target, written=frozenset(), is_shared=everywhere)
         for each in views:
@@ -270,20 +279,20 @@ class Sequence:
             oracle.replaced[pool.identity] |= {entry.port for entry in pool.entries + release.former}
             oracle.end_added(pool.identity, views)
 
-    async def _order_deployment(self, names: list[str], pool: str, begin: Order, *, everywhere: bool) -> bool:
+    def _order_deployment(self, names: list[str], pool: str, begin: Order, *, everywhere: bool) -> bool:
         """Return False if a drain of the cluster prevents it."""
         machines = [self._machines[name] for name in names]
         try:
             for order in (begin, Order("commit", begin.owner), Order("finish", begin.owner)):
                 for machine in machines:
-                    await machine.deployments.order(pool, order, everywhere=everywhere)
+                    machine.order(pool, order, everywhere=everywhere)
         except RefusedChangeError as error:
             if "in the whole cluster" not in str(error):
                 raise
             self._note("deployment refused")
             for machine in machines:
                 if pool in machine.live.changes.deployments:
-                    await machine.deployments.order(pool, Order("undo", begin.owner), everywhere=everywhere)
+                    machine.order(pool, Order("undo", begin.owner), everywhere=everywhere)
             return False
         return True
 
@@ -339,17 +348,16 @@ class Sequence:
     def _reload(self, name: str, file: File, *, is_ordered: bool = False) -> tuple[str, ...]:
         """Return the reasons of a refusal. With `is_ordered`, the cluster has decided on the file."""
         machine, view, oracle = self._machines[name], self._oracle.views[name], self._oracle
-        plan = machine.reloader.plan(file.config(), edit=machine.live.without_trial if is_ordered else None)
-        if plan.refusals and plan.may_refuse:
-            self._note("refusal", "at", name, plan.refusals)
+        refusals, ended = machine.reload_with_reasons(file, is_ordered=is_ordered)
+        if refusals and not is_ordered:
+            self._note("refusal", "at", name, refusals)
             assert oracle.may_refuse(view, file), "the refusal has no cause"
-            return plan.refusals
-        machine.reloader.use(plan)
-        self._note("reload", "at", name, plan.ended)
+            return refusals
+        self._note("reload", "at", name, ended)
         oracle.use_file(view, file, is_checked=not is_ordered)
         for place in oracle.review(view, is_checked=not is_ordered):
-            is_said = any(f"backend {place.entry.name}" in text for text in plan.ended)
-            if any(address(place.entry.port) in text for text in plan.refusals):
+            is_said = any(f"backend {place.entry.name}" in text for text in ended)
+            if any(address(place.entry.port) in text for text in refusals):
                 oracle.doubtful.add(place.entry.server)  # its address has moved, so the decision waits
             assert is_said or is_ordered, f"a decision about {place.entry} ends, and the reload does not say so"
         return ()
@@ -409,7 +417,7 @@ class Sequence:
             self._note("edit", file)
         return file
 
-    async def _write_down(self) -> None:
+    def _write_down(self) -> None:
         """Write the deployed and added backends of one pool into the file."""
         _, _, view = self._pick()
         pool = self._rng.choice(self._latest.pools)
@@ -417,41 +425,41 @@ class Sequence:
         file = self._latest.with_pool(pool._replace(entries=entries))
         if view.file == self._latest != file and file.is_valid and self._pushed is None and not self._behind():
             self._note("written down", file)
-            await self._bring(file)
+            self._bring(file)
 
     def _behind(self) -> list[str]:
         if self._is_shared:
             return []
         return [name for name in sorted(self._machines) if self._oracle.views[name].file != self._latest]
 
-    async def _edit(self) -> None:
+    def _edit(self) -> None:
         if self._pushed is not None:
-            await self._end_push()
+            self._end_push()
         elif behind := self._behind():
-            await self._roll_out(self._rng.choice(behind), self._latest)
+            self._roll_out(self._rng.choice(behind), self._latest)
         else:
-            await self._bring(self._next_file())
+            self._bring(self._next_file())
 
-    async def _bring(self, file: File) -> None:
+    def _bring(self, file: File) -> None:
         if self._is_shared:
-            await self._push(file)
+            self._push(file)
         else:
-            await self._roll_out(self._pick()[0], file)
+            self._roll_out(self._pick()[0], file)
         while self._rng.random() < 0.7 and (self._pushed is not None or self._behind()):
-            await self._rest()
-            await self._edit()
+            self._rest()
+            self._edit()
 
-    async def _roll_out(self, name: str, file: File) -> None:
+    def _roll_out(self, name: str, file: File) -> None:
         accepted = self._reload_with_advice(name, file)
         if accepted is None and file == self._latest:  # others have it already, and a start is never refused
-            await self._start(name, file)
+            self._start(name, file)
         elif accepted is not None and accepted != self._latest:
             self._versions.append(accepted)
 
-    async def _push(self, file: File) -> None:
+    def _push(self, file: File) -> None:
         names = sorted(self._connected)
         for name in names:
-            if refusals := self._machines[name].reloader.plan(file.config()).refusals:
+            if refusals := tuple(self._machines[name].refusals_of(file)):
                 self._note("refusal", "at", name, refusals)
                 assert self._oracle.may_refuse(self._oracle.views[name], file), "the refusal has no cause"
                 repaired = self._repaired(file, refusals)
@@ -463,12 +471,12 @@ class Sequence:
         for name in names:
             view = self._oracle.views[name]
             self._machines[name].live.begin_trial()
-            view.before_trial = dict(view.releases)
+            view.before_trial, view.taken_before_trial = dict(view.releases), set(view.taken)
             if self._reload(name, file):
-                await self._end_push(may_store=False)
+                self._end_push(may_store=False)
                 return
 
-    async def _end_push(self, *, may_store: bool = True) -> None:
+    def _end_push(self, *, may_store: bool = True) -> None:
         file, self._pushed = self._pushed, None
         assert file is not None
         is_stored = may_store and bool(self._connected) and self._rng.random() < 0.7
@@ -489,8 +497,9 @@ class Sequence:
             return
         if not keeps:
             view.releases = view.before_trial
+            view.taken |= view.taken_before_trial
             self._reload(name, self._saved_files[name], is_ordered=True)
-        self._machines[name].live.end_trial()
+        self._machines[name].end_trial()
         self._saved_files[name] = view.file
         view.before_trial = None
         self._oracle.review(view)
@@ -503,75 +512,113 @@ class Sequence:
 
     # ---- mishaps
 
-    async def _install(self, name: str) -> None:
-        self._disks[name] = {}
+    def _install(self, name: str) -> None:
+        self._fleet.wipe(name)
+        self._durations.install(name, self._rng.choice(_CLOCK_ERRORS))
+        self._note("clock", name, self._durations.errors[name])
         self._oracle.views[name] = View(self._latest)
         self._saved_files[name] = self._latest
-        await self._start(name, self._latest, connects=True)
+        self._start(name, self._latest, connects=True)
 
-    async def _replace_machine(self) -> None:
+    def _replace_machine(self) -> None:
         name = self._rng.choice(NAMES)
         self._note("new machine", name)
-        await self._install(name)
+        self._install(name)
 
-    async def _start(self, name: str, file: File, *, connects: bool = False) -> None:
+    def _start(self, name: str, file: File, *, connects: bool = False) -> None:
         view = self._oracle.views[name]
         connects = connects or name in self._connected
         self._connected.discard(name)
-        disk = self._disks[name]
-        self._machines[name] = Machine(name, self._store, disk, file.config(), running=self._connected, members=NAMES)
+        self._fleet.start(name, file, clock_error=self._durations.errors[name], boot=str(self._boots[name]))
         if view.before_trial is not None:
             view.releases, view.before_trial = view.before_trial, None
+            view.taken |= view.taken_before_trial
         view.holding.clear()
         self._oracle.use_file(view, file, is_checked=False, is_start=True)
         self._oracle.review(view)
         if connects:
-            await self._connect(name)
+            self._connect(name)
 
-    async def _connect(self, name: str) -> None:
+    def _connect(self, name: str) -> None:
         """The balancer reads the cluster's decisions before it loads the shared configuration."""
         view, oracle = self._oracle.views[name], self._oracle
         self._connected.add(name)
-        await self._machines[name].connect()
+        self._machines[name].connect()
         if self._is_shared and view.file != self._latest and not view.is_on_trial:
-            await self._machines[name].work()
+            self._fleet.come_to_rest()
             oracle.synchronize(view)
-            oracle.take_releases(view, self._ended_releases([kv.value for kv in self._store.keys.values()]))
+            oracle.take_releases(view, self._ended_releases(self._fleet.decisions()))
             oracle.review(view)
             oracle.report(name, is_latest=False)
             self._catch_up(name)
 
-    async def _restart(self) -> None:
-        await self._start_again(self._rng.choice(NAMES), connects=self._rng.random() < 0.7)
+    def _restart(self) -> None:
+        self._start_again(self._rng.choice(NAMES), connects=self._rng.random() < 0.7)
 
-    async def _start_again(self, name: str, *, connects: bool) -> None:
+    def _start_again(self, name: str, *, connects: bool) -> None:
         if not self._is_shared and not self._behind() and self._rng.random() < 0.3:
             self._versions.append(self._next_file())
+        if self._rng.random() < 0.5:
+            self._durations.reboot(name)
+            self._boots[name] += 1
+            self._note("reboot", name)
+        if self._rng.random() < 0.3:
+            self._note("clock", name, error := self._rng.choice(_CLOCK_ERRORS))
+            self._durations.errors[name] = error
         self._note("start", name, f"connects={connects}")
         self._connected.discard(name)
-        await self._start(name, self._saved_files[name] if self._is_shared else self._latest, connects=connects)
+        self._start(name, self._saved_files[name] if self._is_shared else self._latest, connects=connects)
 
-    async def _stop(self) -> None:
+    def _stop(self) -> None:
         if len(self._machines) > 1:
             name = self._pick()[0]
             self._note("stop", name)
-            del self._machines[name]
+            self._fleet.stop(name)
             self._connected.discard(name)
 
-    async def _cut(self) -> None:
+    def _set_clock(self) -> None:
+        name, machine, _ = self._pick()
+        error = self._durations.errors[name] = machine.virtual.processes.clock_error = self._rng.choice(_CLOCK_ERRORS)
+        self._note("clock set", name, error)
+        machine.virtual.advance(1)
+
+    def _wait(self) -> None:
+        """All leases end meanwhile."""
+        self._note("wait", seconds := self._rng.choice([1000, 3000]))
+        self._fleet.loop.jump(seconds)
+        self._reconnect()
+
+    def _back_up(self) -> None:
+        self._note("backup", len(self._backups))
+        self._backups.append(self._fleet.backup())
+
+    def _restore(self) -> None:
+        """The oracle hears nothing of it, because it must change nothing."""
+        if self._connected:
+            number, kind = self._rng.randrange(len(self._backups)), self._kind_of_restore
+            self._note("restore", number, kind)
+            self._fleet.restore(self._backups[number], kind)
+            self._reconnect()
+
+    def _reconnect(self) -> None:
+        self._fleet.loop.settle()
+        for name in sorted(self._connected):
+            self._machines[name].connect()
+
+    def _cut(self) -> None:
         name, machine, _ = self._pick()
         self._note("cut", name)
         machine.cut()
         self._connected.discard(name)
 
-    async def _mend(self) -> None:
+    def _mend(self) -> None:
         with suppress(IndexError):
-            await self._bring_back(self._rng.choice(sorted(set(NAMES) - self._connected)))
+            self._bring_back(self._rng.choice(sorted(set(NAMES) - self._connected)))
 
-    async def _bring_back(self, name: str) -> None:
+    def _bring_back(self, name: str) -> None:
         if name not in self._machines:
-            await self._start_again(name, connects=True)
+            self._start_again(name, connects=True)
         elif name not in self._connected:
             self._note("mend", name)
-            await self._connect(name)
-        await self._rest()
+            self._connect(name)
+        self._rest()

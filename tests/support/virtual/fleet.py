@@ -93,6 +93,7 @@ class Fleet:
         number = next(self._starts)
         jumps = {"embedded": CLOCK_REVISIONS.start + number * 10**10, "bumped etcd": number * 10**9, "etcd": 0}
         begin_new_cluster(self._keys, max(1, jumps[kind] - self._keys.revision))
+        self._keys.applied_index += number * 10**6  # no session's number may repeat; an etcd has none
         if kind == "embedded":
             self._patch.setattr(etcd_memory_service, "IDENTITY", number)
         old = self._store
