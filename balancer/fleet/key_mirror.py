@@ -63,7 +63,8 @@ class KeyMirror[T]:
         except CoordinationError as error:
             if error.code is not Code.PERMISSION_DENIED or not self.key.is_optional:
                 raise
-            self.read(RangeResponse())
+            if not self.is_read:  # otherwise the last known values stay in use, as after any failure
+                self.read(RangeResponse())
             reached()  # the commands that need these keys show the refusal
             await asyncio.sleep(_DENIED_FOR)
 

@@ -4,10 +4,13 @@ import asyncio
 from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from structlog.testing import capture_logs
 
+from balancer.client.errors import RefusedError
+from balancer.cluster.store.errors import Code
 from balancer.cluster.store.responses import Event, EventType, KeyValue, RangeResponse, ResponseHeader
 from balancer.disk.saved_json import UnreadableJsonError
 from balancer.fleet.key_mirror import KeyMirror
@@ -51,6 +54,28 @@ def test_a_mirror_has_the_valid_values_and_reports_each_invalid_value_once() -> 
             await until(lambda: not mirror.values)
         reported = [(line["part"], line["key"], line["reason"]) for line in logged]
         assert reported == [("numbers", "/p/b", "b has no number")] * 2
+        following.cancel()
+        await link.close()
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("was_read", [False, True])
+def test_a_narrowed_role_leaves_the_last_values_of_an_optional_key(was_read: bool) -> None:
+    async def denied(prefix: str, **callbacks: object) -> None:
+        raise RefusedError(Code.PERMISSION_DENIED, "permission denied")
+
+    async def scenario(store: Store) -> None:
+        link, reached = store.link("n1"), asyncio.Event()
+        await link.client.put("/p/a", "1")
+        mirror = KeyMirror(link, Key("p/NAME", bytes, "", is_optional=True, root="/"), "numbers", number_of)
+        if was_read:
+            mirror.read(await link.client.get_prefix("/p/"))
+        link.follow = denied
+        following = asyncio.create_task(mirror.follow(reached.set))
+        await reached.wait()
+        assert mirror.is_read
+        assert mirror.values == ({"a": 1} if was_read else {})
         following.cancel()
         await link.close()
 
