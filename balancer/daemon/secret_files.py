@@ -45,10 +45,10 @@ def open_named(path: str) -> BinaryIO:
     return io.BytesIO(_contents[path])
 
 
-def read_named(path: str) -> bytes:
-    """Raises OSError."""
+def read_named(path: str, most: int = -1) -> bytes:
+    """Return the content, or its first `most` bytes. Raises OSError."""
     with open_named(path) as file:
-        return file.read()
+        return file.read(most)
 
 
 def read_credential(path: str | Path) -> bytes:

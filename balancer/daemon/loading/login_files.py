@@ -16,7 +16,7 @@ from balancer.config.model.tokens import Jwt, all_logins
 from balancer.daemon.loading.page_checks import parts_with_places
 from balancer.daemon.loading.tls_checks import Finding, unreadable_because
 from balancer.daemon.loading.worker_files import as_used
-from balancer.daemon.secret_files import open_named
+from balancer.daemon.secret_files import read_named
 from balancer.disk.text_encoding import decoded
 from balancer.transport.tls.contexts import load_authorities
 from balancer.transport.tls.key_pairs import UnusableFileError
@@ -59,8 +59,7 @@ def read_login_files(keys: Mapping[str, str]) -> tuple[dict[str, bytes], dict[st
 
 
 def _read(key: str, path: str) -> bytes:
-    with open_named(path) as file:
-        content = file.read(FILE_BYTES + 1)
+    content = read_named(path, FILE_BYTES + 1)
     if len(content) > FILE_BYTES:
         raise ValueError(f"is larger than {FILE_BYTES // 1024**2} MiB, so it is probably the wrong file")
     content = as_used(key, content)

@@ -9,7 +9,7 @@ from balancer.config.model import Config
 from balancer.config.model.network_lists import FILE, is_file, network_files, network_lists
 from balancer.daemon.loading.page_checks import parts_with_places
 from balancer.daemon.loading.tls_checks import Finding, unreadable_because
-from balancer.daemon.secret_files import open_named
+from balancer.daemon.secret_files import read_named
 from balancer.disk.text_encoding import EncodingError, decoded_lines
 from balancer.errors import BalancerError
 from balancer.protocols.http1.network_table import NetworkTable, pack
@@ -34,8 +34,7 @@ def read_networks(entry: str) -> NetworkFile:
     if unreadable := unreadable_because(path):
         raise UnfitNetworksError(unreadable)
     try:
-        with open_named(path) as file:
-            content = file.read(FILE_BYTES + 1)
+        content = read_named(path, FILE_BYTES + 1)
         if len(content) > FILE_BYTES:
             advice = "remove comments, or join neighbours into larger networks"
             raise UnfitNetworksError(f"{path} is larger than {FILE_BYTES // 1024**2} MiB; {advice}")

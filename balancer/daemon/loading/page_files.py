@@ -1,7 +1,7 @@
 """Reads error pages. This module runs in the process that has permission to read these files."""
 
 from balancer.daemon.loading.tls_checks import unreadable_because
-from balancer.daemon.secret_files import is_special, open_named
+from balancer.daemon.secret_files import is_special, read_named
 from balancer.disk.text_encoding import EncodingError, decoded
 from balancer.errors import BalancerError
 
@@ -22,8 +22,7 @@ def read_page(path: str) -> bytes:
     unreadable = unreadable_because(path)
     if unreadable:
         raise UnfitPageError(unreadable)
-    with open_named(path) as file:
-        content = file.read(PAGE_BYTES + 1)
+    content = read_named(path, PAGE_BYTES + 1)
     if len(content) > PAGE_BYTES:
         raise UnfitPageError(
             f"{path} is larger than {PAGE_BYTES // 1024} KiB; make its pictures smaller, or link to them"

@@ -8,7 +8,7 @@ from balancer.config.reading.source import Path
 from balancer.config.schema.password_lines import PasswordLines, kind_of, read_lines, summary
 from balancer.daemon.loading.page_checks import parts_with_places
 from balancer.daemon.loading.tls_checks import Finding, unreadable_because
-from balancer.daemon.secret_files import open_named
+from balancer.daemon.secret_files import read_named
 from balancer.errors import BalancerError
 
 FILE_BYTES = 4 * 1024 * 1024
@@ -34,8 +34,7 @@ def read_passwords(path: str) -> bytes:
     unreadable = unreadable_because(path)
     if unreadable:
         raise UnfitPasswordsError(unreadable)
-    with open_named(path) as file:
-        content = file.read(FILE_BYTES + 1)
+    content = read_named(path, FILE_BYTES + 1)
     if len(content) > FILE_BYTES:
         raise UnfitPasswordsError(f"{path} is larger than {FILE_BYTES // 1024**2} MiB; split it into several files")
     missing = _missing(read_lines(content))
