@@ -147,7 +147,7 @@ class Predecessor:
                     TakeoverError(f"lost the connection to the supervisor in charge: {reason or 'it ended'}")
                 )
 
-        channel = self._new_channel(self._sock.dup(), received, lost)
+        channel: Channel[Message] = Channel(self._sock.dup(), Message, received=received, lost=lost)
         try:
             engines = get_args(EngineName)
             channel.send(Hello(__version__, int(max(EntryKind)), engines, reads_state=True, level=LEVEL))
@@ -160,7 +160,7 @@ class Predecessor:
         return inheritance
 
     async def _refuse(self, problems: Sequence[str]) -> None:
-        channel = self._new_channel(self._sock.dup(), lambda _: None, lambda _: None)
+        channel: Channel[Message] = Channel(self._sock.dup(), Message, received=lambda _: None, lost=lambda _: None)
         channel.send(Refused(tuple(problems)))
         await channel.flushed(1.0)
         channel.close()
@@ -181,7 +181,7 @@ class Predecessor:
         gets the history and the events of the last hour. `cache` gets the messages about the cache, with descriptors.
         """
         self._counted, self._gone, self._past, self._cache = counted, gone, past, cache
-        self._channel = self._new_channel(self._sock, self._received, self._lost)
+        self._channel = Channel(self._sock, Message, received=self._received, lost=self._lost)
 
     async def prepared(self, groups: Iterable[Group]) -> TakeOver:
         """Report that our workers are ready, and wait until the supervisor in charge lets them accept connections."""
@@ -192,9 +192,7 @@ class Predecessor:
                     self._channel.send(Http3Address(group.bind, b"", ()), [sock.fileno() for sock in group.sockets])
                 except (ChannelError, OSError) as error:
                     raise TakeoverError(f"cannot pass the new sockets for HTTP/3: {error}") from error
-        answer = await self._step(Prepared(), TakeOver)
-        assert isinstance(answer, TakeOver)
-        return answer
+        return await self._step(Prepared(), TakeOver)
 
     async def serving(self, *, folder: bool, cache: bool = False) -> bool:
         """Report that the workers accept connections, and wait until the other supervisor has released everything.
@@ -202,11 +200,9 @@ class Predecessor:
         `folder` is True if this process uses the runtime folder of the other supervisor, and `cache` if it uses the
         memory of its cache. Returns whether a reload was requested during the upgrade.
         """
-        answer = await self._step(Serving(folder=folder, cache=cache), Left)
-        assert isinstance(answer, Left)
-        return answer.reload
+        return (await self._step(Serving(folder=folder, cache=cache), Left)).reload
 
-    async def _step(self, message: Message, wanted: type[Message]) -> Message:
+    async def _step[M](self, message: Message, wanted: type[M]) -> M:
         assert self._channel is not None, "open comes first"
         try:
             self._channel.send(message)
@@ -244,12 +240,6 @@ class Predecessor:
         for worker in self._workers:
             self._gone(worker)
         self._workers.clear()
-
-    @staticmethod
-    def _new_channel(
-        sock: socket.socket, received: Callable[[Received[Message]], None], lost: Callable[[str], None]
-    ) -> Channel[Message]:
-        return Channel(sock, Message, received=received, lost=lost)
 
 
 def _add_udp(addresses: list[InheritedAddress], listener: str, bind: Bind, descriptors: Sequence[int]) -> None:
