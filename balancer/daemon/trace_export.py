@@ -28,6 +28,7 @@ from balancer.telemetry.logs import get_logger
 from balancer.telemetry.request_record import Recorded, RequestRecord
 from balancer.telemetry.spans import export_request
 from balancer.transport.api.http_client import HttpClientError, Response
+from balancer.transport.scheduling.races import until_set
 
 log = get_logger()
 
@@ -121,9 +122,7 @@ class TraceExport:
             pause = None
             if self._collector is not None:
                 pause = exponential(PAUSE, PAUSE_MAX, failures) * self._rng.uniform(0.8, 1.2)
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(pause):
-                    await self._changed.wait()
+            if await until_set(self._changed, pause):
                 failures = 0
             self._changed.clear()
             is_sent = await self._send_batches(BATCHES_MAX)

@@ -27,6 +27,7 @@ from balancer.config.model import Etcd
 from balancer.fleet.member.connections import MemberConnections
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
+from balancer.transport.scheduling.races import until_set
 
 log = get_logger()
 
@@ -222,11 +223,7 @@ class ClusterLink:
 
     async def keep_following(self, part: str, prefix: str, *, read: Read, apply: Apply) -> None:
         """Call `follow` again after each failure, with the same pauses and log events as `keep`."""
-
-        async def life(reached: Reached) -> None:
-            await self.follow(prefix, read=read, apply=apply, reached=reached)
-
-        await self.keep(part, life)
+        await self.keep(part, lambda reached: self.follow(prefix, read=read, apply=apply, reached=reached))
 
     async def until_changed(self, key: bytes) -> None:
         """Wait until `key` is missing or may have changed. Raises CoordinationError."""
@@ -248,9 +245,7 @@ class ClusterLink:
         """
         now = asyncio.get_running_loop().time
         until = now() + CLOSE_WITHIN
-        with suppress(TimeoutError):
-            async with asyncio.timeout_at(until):
-                await self._over.wait()
+        await until_set(self._over, CLOSE_WITHIN)
         await self.client.close(max(0.0, until - now()))
 
 

@@ -81,6 +81,7 @@ from balancer.telemetry.registry import Sample
 from balancer.transport.scheduling.containment import (
     contained,
 )
+from balancer.transport.scheduling.turns import in_turns
 
 if TYPE_CHECKING:  # a balancer without a cluster does not import these modules
     from balancer.fleet.parts import ClusterParts
@@ -324,8 +325,7 @@ class AdminView:
         """Return the problems as the status lists them, from the counts that the workers have reported so far."""
         own = await self.problems()
         suspects = Suspects(self._standings, own)
-        for _ in suspects.read_traffic(self.traffic):
-            await asyncio.sleep(0)
+        await in_turns(suspects.read_traffic(self.traffic))
         pools = suspects.among(self.config.pools, self._unresolved)
         return await self.listed_problems(own, await self._statuses(pools, no_tallies()))
 
@@ -429,8 +429,7 @@ class AdminView:
         with contained("statistics"):
             await self._set_backends()
         with contained("statistics"):
-            for _ in self._alert_series.update(self.config, self._resting_pools()):
-                await asyncio.sleep(0)
+            await in_turns(self._alert_series.update(self.config, self._resting_pools()))
         with contained("problems"):
             await self.problem_view.set_metrics(await self.survey())
         with contained("statistics"):
@@ -447,8 +446,7 @@ class AdminView:
 
     async def last_minute(self) -> Lately:
         tallies = no_tallies()
-        for _ in self.traffic.of_clients(tallies):
-            await asyncio.sleep(0)
+        await in_turns(self.traffic.of_clients(tallies))
         return total(tallies["listener"].values()).lately(self._seconds())
 
     def _seconds(self) -> float:
@@ -458,8 +456,7 @@ class AdminView:
         """Return the state of every pool. This also adds the traffic of the last minute to `tallies`."""
         await self._workers.pull_counters()
         traffic = tallies or no_tallies()
-        for _ in self.traffic.last_minute(traffic):
-            await asyncio.sleep(0)
+        await in_turns(self.traffic.last_minute(traffic))
         return await self._statuses(self.config.pools, traffic)
 
     async def excerpt(self, names: Collection[str] | None = None) -> Excerpt | None:
@@ -467,8 +464,7 @@ class AdminView:
             return None
         await self._workers.pull_counters()
         traffic = no_tallies()
-        for _ in self.traffic.client_counts(traffic):
-            await asyncio.sleep(0)
+        await in_turns(self.traffic.client_counts(traffic))
         problems = await self.survey()
         if names is not None:
             named = tuple(pool for pool in self.config.pools if pool.name in names)

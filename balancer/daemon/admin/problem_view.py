@@ -23,6 +23,7 @@ from balancer.telemetry import metrics
 from balancer.telemetry.aggregate import Aggregate
 from balancer.telemetry.last_minute import SECONDS
 from balancer.transport.scheduling.containment import contained
+from balancer.transport.scheduling.turns import in_turns
 
 # Without readers, the problems are looked for once per period and this many examined backends (1 % of a core).
 BACKENDS_PER_PERIOD = 3000
@@ -76,8 +77,7 @@ class ProblemView:
             self._aftermath.drop(found, folded, wall()),
         )
         with contained("problems"):
-            for _ in chain(*steps):
-                await asyncio.sleep(0)
+            await in_turns(chain(*steps))
             self.latest = folded
             return folded
         self.latest = found or own  # unfolded problems are better than none

@@ -28,6 +28,7 @@ from balancer.telemetry.last_minute import SECONDS
 from balancer.telemetry.recent_events import RECENT, newest_of_each_kind
 from balancer.transport.api.http_server import Request, Response
 from balancer.transport.scheduling.ticks import sleep_about
+from balancer.transport.scheduling.turns import in_turns
 
 ROWS_MAX = 1000  # the maximum number of rows of each kind in one overview, which then has about 1 MB
 CURVES_MAX = 200  # the maximum number of names in one request for history; the answer then has about 1 MB
@@ -63,8 +64,8 @@ class TrafficView(Part):
             await sleep_about(SECONDS)
             await self._pull_counters()  # without this call, some periods would contain more worker reports than others
             now, tallies = monotonic(), no_tallies()
-            await _in_turns(chain(self._view.end_period(now), self._view.traffic.last_period(tallies)))
-            await _in_turns(self._history.add(wall(), now - began, tallies))
+            await in_turns(chain(self._view.end_period(now), self._view.traffic.last_period(tallies)))
+            await in_turns(self._history.add(wall(), now - began, tallies))
             began = now
             if self._view.problem_view.is_due():
                 await self._view.survey()
@@ -82,11 +83,11 @@ class TrafficView(Part):
             await self._pull_counters()
             now = monotonic()
             for counts in traffic.counts:
-                await _in_turns(counts.turn(now))
+                await in_turns(counts.turn(now))
             tallies = no_tallies()
             traffic.use_addresses(self._view.traffic.addresses)
-            await _in_turns(traffic.last_period(tallies))
-            await _in_turns(history.add(wall(), now - began, tallies))
+            await in_turns(traffic.last_period(tallies))
+            await in_turns(history.add(wall(), now - began, tallies))
             began = now
         self._fine = None
 
@@ -183,8 +184,3 @@ class TrafficView(Part):
 
 def _summary(route: Route, *, values: bool) -> tuple[str, str]:
     return rule_of(route.match, values=values), action_of(route, values=values)
-
-
-async def _in_turns(steps: Iterator[None]) -> None:
-    for _ in steps:
-        await asyncio.sleep(0)

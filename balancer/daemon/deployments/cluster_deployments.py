@@ -31,6 +31,7 @@ from balancer.fleet.decisions.record import DecisionRecord
 from balancer.fleet.decisions.shared_deployments import followed, for_cluster, is_replayed
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
+from balancer.transport.scheduling.races import until_set
 
 if TYPE_CHECKING:  # a balancer without a cluster does not import these modules
     from balancer.fleet.parts import ClusterParts
@@ -91,8 +92,7 @@ class ClusterDeployments:
 
     async def until_caught_up(self) -> None:
         """Call this before a reload that the cluster has caused. Its pools must find their stored deployments."""
-        with suppress(TimeoutError):
-            await asyncio.wait_for(self._caught_up.wait(), CAUGHT_UP_WITHIN)
+        await until_set(self._caught_up, CAUGHT_UP_WITHIN)
 
     def readiness(self) -> str | None:
         if self._caught_up.is_set() or monotonic() >= self._ready_at:

@@ -16,6 +16,7 @@ from balancer.disk.saved_json import UnreadableJsonError, decode
 from balancer.fleet.decisions import upkeep
 from balancer.fleet.keys import EARLIER_DEPLOYMENTS
 from balancer.fleet.parts import ClusterParts
+from balancer.transport.scheduling.races import until_set
 
 _LOOK_EVERY = 1.0  # seconds
 _AGAIN_AFTER = 10.0  # seconds after a failure; an etcd logs each denial
@@ -37,8 +38,7 @@ class EarlierKeys:
             while True:
                 self._changed.clear()
                 keys = await self._read() if self._mirror.is_read else {}
-                with suppress(TimeoutError):
-                    await asyncio.wait_for(self._changed.wait(), _LOOK_EVERY if keys else None)
+                await until_set(self._changed, _LOOK_EVERY if keys else None)
                 roster = self._cluster.roster
                 is_needed = not roster.is_current or roster.outdated(with_unreported=True) or roster.last_missing()
                 if keys and not is_needed:

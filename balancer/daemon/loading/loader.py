@@ -35,6 +35,7 @@ from balancer.daemon.processes.answering_process import AnsweringProcess
 from balancer.daemon.processes.fork_server import Child, Program
 from balancer.daemon.processes.worker_process import wait_while_working
 from balancer.transport.scheduling.background import Background
+from balancer.transport.scheduling.races import started
 
 ENTRY = "balancer.daemon.load_config"
 # While the process reads one configuration, it may use this many seconds of CPU time. It may also be idle for this
@@ -127,13 +128,10 @@ class Loader:
         """
         if self._reading is None:
             self._reading = await answering_process.start(self._spawn)
-        answer = asyncio.ensure_future(self._exchange(self._reading, question))
-        try:
+        with started([self._exchange(self._reading, question)]) as (answer,):
             if not await wait_while_working(self._reading.process.pid, {answer}, self._deadline, most=self._deadline):
                 raise TimeoutError
             return answer.result()
-        finally:
-            answer.cancel()
 
     async def _exchange(self, reading: AnsweringProcess, question: bytes) -> Answer | None:
         try:

@@ -14,7 +14,6 @@ import asyncio
 import contextlib
 import socket
 import sys
-from collections.abc import Awaitable
 from pathlib import Path
 
 import msgspec
@@ -55,6 +54,7 @@ from balancer.telemetry import events, logs, standard_streams
 from balancer.telemetry.logs import get_logger
 from balancer.telemetry.recent_events import RECENT
 from balancer.transport.ipc.message_channel import Channel, ChannelError, Received
+from balancer.transport.scheduling.background import Background
 from balancer.transport.scheduling.ticks import sleep_about
 
 log = get_logger()
@@ -67,7 +67,7 @@ SURVEY_EVERY = 5.0
 class MemberProgram:
     def __init__(self, orders: MemberStart, secret: bytes) -> None:
         self._stop = asyncio.Event()
-        self._tasks: set[asyncio.Future[None]] = set()
+        self._tasks = Background()
         self._survey: asyncio.Task[object] | None = None
         self._survey_due = 0.0
         self._surveyed: object = None  # what this member knew when the last survey began
@@ -118,9 +118,9 @@ class MemberProgram:
         match received.message:
             case MemberConnection():
                 connection = socket.socket(fileno=received.descriptors.pop())
-                self._start(self._member.own.attach(connection))
+                self._tasks.start(self._member.own.attach(connection))
             case MemberConfirm(addresses):
-                self._start(self._confirm(addresses))
+                self._tasks.start(self._confirm(addresses))
             case MemberPrefixes(prefixes):
                 self._member.own.allow_reading(prefixes)
             case MemberKeys(keys, preferred):
@@ -137,11 +137,6 @@ class MemberProgram:
             case MemberLogLevel(level):
                 logs.set_level(level)
         received.close_descriptors()
-
-    def _start(self, work: Awaitable[None]) -> None:
-        task = asyncio.ensure_future(work)
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
 
     async def _confirm(self, addresses: tuple[str, ...]) -> None:
         self._send(MemberConfirmed(await self._member.confirm_moves(addresses)))

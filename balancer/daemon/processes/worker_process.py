@@ -32,6 +32,7 @@ from balancer.errors import BalancerError
 from balancer.protocols.logins.messages import LoginMessage
 from balancer.transport.ipc.message_channel import Channel, ChannelError, Received, RequestTimeoutError, pair
 from balancer.transport.scheduling.containment import contained
+from balancer.transport.scheduling.races import until_set
 from balancer.transport.scheduling.ticks import sleep_about
 from balancer.transport.sockets.linux import exit_descriptor
 
@@ -246,11 +247,8 @@ class WorkerProcess:
 
     async def _reap(self) -> None:
         code = self._process.wait()
-        try:
-            async with asyncio.timeout(_READ_REST):
-                await self._channel_ended.wait()
-        except TimeoutError:
-            pass  # the worker can send no more, although another process still has its end of the channel open
+        # The worker can send no more, although another process may still have its end of the channel open.
+        await until_set(self._channel_ended, _READ_REST)
         self.channel.close()
         self.ended.set_result(code)
 

@@ -30,6 +30,7 @@ from balancer.daemon.workers.worker_slots import Workers
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 from balancer.transport.scheduling.containment import vital
+from balancer.transport.scheduling.turns import in_turns
 from balancer.transport.sockets.listening import BindError, url
 
 log = get_logger()
@@ -152,8 +153,7 @@ class Applier:
                     opened.pop_all()
                     opened.enter_context(vital("reload"))
                     use_root_paths(target.config.root_paths)
-                    for _ in use:
-                        await asyncio.sleep(0)
+                    await in_turns(use)
                     self._decisions.use(target.decisions)  # before the Commit, so that a drain has no gap
                     await two_phase_commit.commit(workers, generation)
                     await self._workers.lending.switch(sockets)
@@ -210,8 +210,7 @@ class Applier:
                     raise NotUsableError(*error.problems) from error
                 opened.pop_all()
                 opened.enter_context(vital("reload"))
-                for _ in self._use_pools(old, new):
-                    await asyncio.sleep(0)
+                await in_turns(self._use_pools(old, new))
                 self._decisions.update_pools(target.decisions, target.config)
                 await self._pool_commits.commit(workers, message, prepared)
 

@@ -18,6 +18,7 @@ from balancer.daemon.health.health_checks import HealthChecks
 from balancer.daemon.health.standings import Standings
 from balancer.daemon.messages.worker import Prepare
 from balancer.transport.probes.probe import Target, Tls, probe
+from balancer.transport.scheduling.races import started
 
 _BACKENDS_MAX: Final = 32  # of one pool; those that are not known to fail come first
 _POOLS_AT_ONCE: Final = 8
@@ -121,15 +122,11 @@ async def _lasting_failure(probes: Sequence[_Probe]) -> str:
 async def _failure(probes: Sequence[_Probe]) -> str:
     """Return "" as soon as one backend passes. Otherwise, return the evidence of one."""
     evidence = "none has an address and a weight"
-    running = [asyncio.create_task(_evidence(each)) for each in probes]
-    try:
+    with started(map(_evidence, probes)) as running:
         for answer in asyncio.as_completed(running):
             evidence = await answer
             if not evidence:
                 break
-    finally:
-        for task in running:
-            task.cancel()
     return evidence
 
 

@@ -88,6 +88,7 @@ from balancer.transport.scheduling.containment import (
 )
 from balancer.transport.scheduling.repetition import repeat
 from balancer.transport.scheduling.ticks import nearest_tick, sleep_about
+from balancer.transport.scheduling.turns import in_turns
 from balancer.transport.sockets.connection_balancing import ConnectionBalancing, Loads
 
 log = get_logger()
@@ -495,8 +496,7 @@ class Worker:
 
     async def _send_counters(self, *, is_last: bool = False) -> None:
         if self._server is not None:
-            for _ in self._server.refresh_gauges():
-                await asyncio.sleep(0)
+            await in_turns(self._server.refresh_gauges())
             for results in self._server.take_results():
                 if results and not self._channel.closed:
                     self._channel.send(Counters([], results=tuple(Results(*each) for each in results)))
@@ -553,8 +553,7 @@ class Worker:
                 self._series_due = False
                 draining = server.retired.backends().values()
                 known = Known(server.snapshot.config, [(backend.pool, backend.name) for backend in draining])
-                for _ in self._registry.forget(known):
-                    await asyncio.sleep(0)
+                await in_turns(self._registry.forget(known))
 
     def _measure_lag(self) -> float:
         """Return the seconds until the next measurement."""

@@ -44,6 +44,7 @@ from balancer.telemetry.metrics import FAMILIES
 from balancer.transport.ipc.message_channel import ChannelError, Received
 from balancer.transport.scheduling.background import Background
 from balancer.transport.scheduling.containment import keep_running, report_failure
+from balancer.transport.scheduling.races import started
 from balancer.transport.scheduling.restart_backoff import RestartBackoff
 from balancer.transport.scheduling.shared_lock import SharedLock
 from balancer.transport.sockets import connection_balancing
@@ -211,12 +212,8 @@ class Workers:
 
         Raises RefusedError if a worker cannot use the configuration, and WorkerError if a worker does not start.
         """
-        attempts = [asyncio.ensure_future(self._first_start(slot)) for slot in self.slots]
-        try:
+        with started(map(self._first_start, self.slots)) as attempts:
             await asyncio.gather(*attempts)
-        finally:
-            for attempt in attempts:
-                attempt.cancel()
         self.started.set()
         for slot in self.slots:
             self._kept.add(slot)
@@ -302,13 +299,10 @@ class Workers:
     async def _configure(self, child: WorkerProcess) -> None:
         """Give a new worker the configuration in use."""
         plan, slot = self._generation(), child.slot
-        building = asyncio.ensure_future(child.build(plan))
-        try:
+        with started([child.build(plan)]) as (building,):
             if not (await asyncio.wait({building}, timeout=ADOPT_AFTER))[0]:
                 await self.lending.lend(slot)  # a later call of `own` takes the sockets back
             await building
-        finally:
-            building.cancel()
         child.send(self._standings.welcome(slot))
         child.send(self.tickets.message)
         if self.restrictions != Restrict():

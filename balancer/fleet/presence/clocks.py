@@ -8,7 +8,6 @@ Invariant: a value counts only if it has just been written: it arrives through t
 
 import asyncio
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import suppress
 from itertools import islice
 from statistics import median_low
 from typing import Final
@@ -27,6 +26,7 @@ from balancer.fleet.keys import CLOCKS, NODES_MAX
 from balancer.fleet.link import Reached
 from balancer.fleet.presence.report import TEXT_MAX
 from balancer.fleet.values import Clock
+from balancer.transport.scheduling.races import until_one_ends, until_set
 
 # All times are in seconds.
 _CHECK_EVERY: Final = 1.0
@@ -101,19 +101,12 @@ class Clocks:
             self._due.set()
             is_watching.set()
 
-        tasks = [
-            asyncio.create_task(self._keys.link.follow(CLOCKS.prefix, read=read, apply=self._apply, reached=reached)),
-            asyncio.create_task(self._tell(is_watching)),
-        ]
+        following = self._keys.link.follow(CLOCKS.prefix, read=read, apply=self._apply, reached=reached)
         try:
-            await next(asyncio.as_completed(tasks))
+            await until_one_ends(following, self._tell(is_watching))
         except CoordinationError as error:
             if error.code is not Code.PERMISSION_DENIED:
                 raise
-        finally:
-            for task in tasks:
-                task.cancel()
-            await asyncio.gather(*tasks, return_exceptions=True)
         reached()  # the role in an etcd is from before these keys, so dates stand in
         await asyncio.sleep(_DENIED_FOR)
 
@@ -131,8 +124,7 @@ class Clocks:
                 await self._keys.publish(CLOCKS, Clock(clocks=now, asks=asks, countdowns=countdowns))
             await asyncio.sleep(LOOK_EVERY if has_lease else 2 * LOOK_EVERY)
             if has_lease:
-                with suppress(TimeoutError):
-                    await asyncio.wait_for(self._due.wait(), _CHECK_EVERY)
+                await until_set(self._due, _CHECK_EVERY)
 
     def _apply(self, event: Event) -> None:
         name, now = CLOCKS.name_of(event.kv), read_clocks()

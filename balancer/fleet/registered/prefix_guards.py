@@ -7,7 +7,7 @@ Invariant: a pool follows a prefix only after its guard is in the cluster. The g
 
 import asyncio
 from collections.abc import Iterable
-from typing import Any, Final
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -22,6 +22,7 @@ from balancer.cluster.store.access_keys import (
 )
 from balancer.fleet.keys import REGISTRIES
 from balancer.fleet.link import ClusterLink, Reached
+from balancer.transport.scheduling.races import until_one_ends
 
 SETTLE: Final = 0.2
 """Seconds for writes that a member had accepted before it saw a new guard. They count as older than the guard."""
@@ -69,16 +70,10 @@ class PrefixGuards:
 
     async def _until_outdated(self) -> None:
         """Wait for other prefixes, or until somebody has deleted or changed the key."""
-        waits: list[asyncio.Future[Any]] = [asyncio.ensure_future(self._changed.wait())]
         if self._wanted:
-            waits.append(asyncio.ensure_future(self._link.until_changed(self._key.encode())))
-        try:
-            done, _ = await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
-        finally:
-            for wait in waits:
-                wait.cancel()
-        for wait in done:
-            wait.result()
+            await until_one_ends(self._changed.wait(), self._link.until_changed(self._key.encode()))
+        else:
+            await self._changed.wait()
 
     async def _store(self, wanted: frozenset[str]) -> None:
         client = self._link.client

@@ -37,6 +37,7 @@ from balancer.fleet.shared.history_keys import history_put
 from balancer.fleet.shared.restored_store import catch_up
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
+from balancer.transport.scheduling.races import until_set
 
 log = get_logger()
 
@@ -215,8 +216,7 @@ class ClusterDecisions:
         while True:
             self._live.changed.clear()
             pause = _UPKEEP_EVERY if await self._write_upkeep() else _UPKEEP_AGAIN_AFTER
-            with suppress(TimeoutError):
-                await asyncio.wait_for(self._live.changed.wait(), pause)
+            await until_set(self._live.changed, pause)
 
     async def _write_upkeep(self) -> bool:
         """Return whether nothing was left to do."""

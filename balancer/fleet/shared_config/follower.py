@@ -31,6 +31,7 @@ from balancer.fleet.shared_config.orders import Order, Verdict, shortened
 from balancer.telemetry import events, metrics
 from balancer.telemetry.aggregate import Aggregate
 from balancer.telemetry.logs import get_logger
+from balancer.transport.scheduling.races import until_set
 
 log = get_logger()
 
@@ -218,10 +219,7 @@ class Follower:
             pause = _LOOK_IN_TRIAL
         elif self.in_use or SECRETS in self._good or not self._is_saved:
             pause = _LOOK_EVERY
-        try:
-            async with asyncio.timeout(pause):
-                await self._due.wait()
-        except TimeoutError:
+        if not await until_set(self._due, pause):
             if self._trial is not None:
                 self.current.read_again()
             await self.current.notice_new_token()

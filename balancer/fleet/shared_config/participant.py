@@ -17,6 +17,7 @@ from balancer.disk.saved_json import UnreadableJsonError
 from balancer.fleet.key_space import LOOK_EVERY, KeySpace
 from balancer.fleet.shared_config.follower import Follower
 from balancer.fleet.shared_config.orders import Order, Verdict, seal
+from balancer.transport.scheduling.background import Background
 from balancer.transport.scheduling.containment import contained
 
 _ANSWER_WITHIN: Final = 2.0  # seconds
@@ -27,7 +28,7 @@ class Participant:
         self._keys = keys
         self._follower = follower
         self._latest: tuple[Order, asyncio.Task[Verdict]] | None = None
-        self._running: set[asyncio.Task[Verdict]] = set()
+        self._running = Background()
 
     async def obey(self, text: str) -> Relayed:
         """Answer another balancer."""
@@ -43,9 +44,7 @@ class Participant:
         if order.action == "settle":
             return await self._settled(order)
         if self._latest is None or self._latest[0] != order:
-            self._latest = order, asyncio.create_task(self._carry_out(order))
-            self._running.add(self._latest[1])
-            self._latest[1].add_done_callback(self._running.discard)
+            self._latest = order, self._running.start(self._carry_out(order))
         _, task = self._latest
         await asyncio.wait([task], timeout=_ANSWER_WITHIN)
         if task.cancelled():
@@ -53,8 +52,7 @@ class Participant:
         return task.result() if task.done() else Verdict(is_pending=True)
 
     def close(self) -> None:
-        for task in self._running:
-            task.cancel()
+        self._running.cancel()
 
     async def _carry_out(self, order: Order) -> Verdict:
         current = self._follower.current

@@ -4,7 +4,7 @@ waiting work.
 
 import asyncio
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Final
 
 from balancer.clock import monotonic
@@ -12,6 +12,12 @@ from balancer.clock import monotonic
 # If the last turn took more than this many seconds, the event loop is busy. A queue with `careful` then does only one
 # part of its work in the next turn.
 LONG_TURN: Final = 0.001
+
+
+async def in_turns(steps: Iterable[object]) -> None:
+    """Take all `steps`. After each, other tasks can run."""
+    for _ in steps:
+        await asyncio.sleep(0)
 
 
 class Turns[T]:

@@ -8,7 +8,6 @@ import asyncio
 import errno
 import os
 from collections.abc import Callable, Mapping, Set
-from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -35,6 +34,7 @@ from balancer.disk.saved_json import decode
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
 from balancer.transport.api.http_client import HttpClientError
+from balancer.transport.scheduling.races import until_set
 
 log = get_logger()
 
@@ -256,9 +256,7 @@ class ContainerRoutes(Source):
         backoff = Backoff(BACKOFF_FIRST, BACKOFF_MAX)
         while True:
             end = None if self._known is None else self._known.next_end()
-            with suppress(TimeoutError):
-                async with asyncio.timeout_at(end):
-                    await self._wake.wait()
+            await until_set(self._wake, None if end is None else end - now())
             self._wake.clear()
             known = self._known
             if known is None or self._file is None:

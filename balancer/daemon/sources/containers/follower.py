@@ -15,6 +15,7 @@ from balancer.daemon.sources.containers.container_api import ApiError, Container
 from balancer.daemon.sources.containers.known_containers import KnownContainers
 from balancer.telemetry import events
 from balancer.telemetry.logs import get_logger
+from balancer.transport.scheduling.races import started, until_one_ends
 
 log = get_logger()
 
@@ -52,18 +53,7 @@ class Follower:
             every = LIST_EVERY if await self._api.reports_stops() else LIST_OFTEN
             await self.read_all()
             reached()
-            tasks = [
-                asyncio.create_task(work)
-                for work in (self._read_events(stream), self._inspect_later(), self._list_again(every))
-            ]
-            try:
-                done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-                for task in done:
-                    task.result()
-            finally:
-                for task in tasks:
-                    task.cancel()
-                await asyncio.gather(*tasks, return_exceptions=True)
+            await until_one_ends(self._read_events(stream), self._inspect_later(), self._list_again(every))
 
     async def _read_events(self, stream: Events) -> None:
         while True:
@@ -107,12 +97,8 @@ class Follower:
                     self._known.put(container, self._now())
                 self._report()
 
-        tasks = [asyncio.create_task(some()) for _ in range(min(_AT_ONCE, len(left)))]
-        try:
+        with started(some() for _ in range(min(_AT_ONCE, len(left)))) as tasks:
             await asyncio.gather(*tasks)
-        finally:
-            for task in tasks:
-                task.cancel()
 
     def _want(self, names: Iterable[str]) -> None:
         self._wanted.update(dict.fromkeys(names))

@@ -4,6 +4,7 @@ import asyncio
 
 from balancer.daemon.sources.names.address_groups import Groups
 from balancer.transport.probes.open_port import accepts
+from balancer.transport.scheduling.races import started
 
 TIMEOUT = 0.5
 """Seconds allowed for testing one group: enough for distant servers, and short enough for the daemon's start."""
@@ -14,12 +15,8 @@ TRIED_MAX = 3
 async def first_accepting(groups: Groups, port: int) -> str | None:
     """Return the first group with an address that accepts a connection, or None."""
     for name, addresses in groups.items():
-        tries = [asyncio.ensure_future(accepts(address, port, TIMEOUT)) for address in addresses[:TRIED_MAX]]
-        try:
+        with started(accepts(address, port, TIMEOUT) for address in addresses[:TRIED_MAX]) as tries:
             for each in asyncio.as_completed(tries):
                 if await each:
                     return name
-        finally:
-            for one in tries:
-                one.cancel()
     return None
