@@ -38,6 +38,23 @@ def environ() -> dict[str, str]:
     return found
 
 
+def environ_of(user: int, *, starter: int) -> dict[str, str]:
+    """Return the environment for a program of the operator that runs as `user`.
+
+    After a change of the user, the variables still describe root. A service of systemd may have no HOME at all.
+    """
+    import pwd
+
+    found = environ()
+    if user != starter or "HOME" not in found:
+        try:
+            account = pwd.getpwuid(user)
+        except KeyError:  # a container can run with an id that has no account
+            return found
+        found.update(HOME=account.pw_dir, USER=account.pw_name, LOGNAME=account.pw_name)
+    return found
+
+
 def balancer() -> list[str]:
     """Return the command line with which people and other programs run this installation of `balancer`."""
     script = os.path.abspath(sys.argv[0])

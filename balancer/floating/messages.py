@@ -45,7 +45,7 @@ class Orders(msgspec.Struct, frozen=True):
 
 
 class Sight(msgspec.Struct, frozen=True):
-    """What a mover knows. `trouble` says why this machine cannot hold the address, or is ""."""
+    """What a mover knows. `trouble` says why this machine cannot hold all addresses, or is ""."""
 
     own: State
     peers: tuple[State, ...] = ()

@@ -82,7 +82,7 @@ class Mover:
         self._way.observe(rules, now)
         trouble = self._way.trouble(now)
         ready = self._watch.is_ready(orders) and not trouble and now < self._gone_since
-        actions = rules.step(Fitness(ready, orders.reach, orders.ask, self._way.is_routed), now)
+        actions = rules.step(Fitness(ready, orders.reach, orders.ask, self._way.is_routed, self._way.lacks), now)
         self._way.act(actions, rules, orders.site_port, now)
         if is_beat or rules.own != before:
             self._send(rules.own)

@@ -43,6 +43,11 @@ class Assigned(NamedTuple):
     def has_neighbour(self, address: Address) -> bool:
         return address != self.address and address in ip_network((self.address, self.prefix), strict=False)
 
+    def reserves(self, address: Address) -> bool:
+        """Whether `address` stands for the whole IPv4 subnet. Point-to-point links reserve none."""
+        network = ip_network((self.address, self.prefix), strict=False)
+        return address.version == 4 and network.num_addresses > 2 and address in (network[0], network[-1])
+
 
 def assigned_addresses() -> Iterator[Assigned]:
     for message in _ask(socket.NETLINK_ROUTE, _RTM_GETADDR, _DUMP, _IFADDRMSG.pack(0, 0, 0, 0, 0)):

@@ -4,9 +4,9 @@
                          the best of the ready ones.
     holder  -> standby   Another holder has a later term. So the successor has the address before the holder lets go.
 
-The holder offers the address if it is not ready, if an operator asks for it, or if a peer reaches more pools. The
-address is vacant if no holder is heard, and probes of the address get no answer or a refused connection. An answer
-means that only the heartbeats are lost, as behind a firewall.
+The holder offers the address if it is not ready, if an operator asks for it, or if a peer is better. The address
+is vacant if no holder is heard, and probes of the address get no answer or a refused connection. An answer means that
+only the heartbeats are lost, as behind a firewall.
 
 Invariant: two holders do less harm than none. A holder never lets go unless it has seen another holder.
 """
@@ -53,13 +53,19 @@ class Fitness(msgspec.Struct, frozen=True):
     """What a machine says about itself.
 
     `ask` is the machine to which an operator wants the address to move. `is_routed` means that visitors reach this
-    machine if it holds the address; with a provider, that takes a while.
+    machine if it holds the address; with a provider, that takes a while. `lacks` counts the further addresses that it
+    would leave out.
     """
 
     ready: bool = False
     reach: Reach = Reach()
     ask: str = ""
     is_routed: bool = True
+    lacks: int = 0
+
+    def exceeds(self, other: Fitness) -> bool:
+        """Pools count before addresses, so that two machines never exceed each other."""
+        return self.reach.exceeds(other.reach) or (self.lacks < other.lacks and self.reach.lost <= other.reach.lost)
 
 
 class State(msgspec.Struct, frozen=True):
@@ -194,7 +200,7 @@ class Rules:
 
     def _successor(self, fitness: Fitness, now: float) -> str:
         standbys = sorted(self._standbys(), key=_rank)
-        better = [peer.name for peer in standbys if peer.fitness.reach.exceeds(fitness.reach)]
+        better = [peer.name for peer in standbys if peer.fitness.exceeds(fitness)]
         self._better_since = {name: self._better_since.get(name, now) for name in better}
         asked = {fitness.ask, *(peer.fitness.ask for peer in self.peers.values())}
         wanted = [peer.name for peer in standbys if peer.name in asked]
@@ -220,6 +226,6 @@ def _claim(holder: State) -> tuple[int, str]:
     return holder.term, holder.name
 
 
-def _rank(standby: State) -> tuple[int, str]:
+def _rank(standby: State) -> tuple[int, int, str]:
     """The lowest is the best."""
-    return len(standby.fitness.reach.lost), standby.name
+    return len(standby.fitness.reach.lost), standby.fitness.lacks, standby.name

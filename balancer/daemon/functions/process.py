@@ -9,7 +9,6 @@ Invariant: the process never has root's saved user id, which exec removes. Its p
 import asyncio
 import fcntl
 import os
-import pwd
 import signal
 import socket
 import subprocess
@@ -102,7 +101,7 @@ class FunctionProcess:
         self._opened.callback(os.close, our_end)
         self._process = subprocess.Popen(
             [*python, _RUNNER, str(control), str(listener)],
-            env=_environ(),
+            env=python_process.environ_of(os.getuid(), starter=os.getresuid()[2]),
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
@@ -167,14 +166,3 @@ class FunctionProcess:
                     log.error(events.FUNCTION_FAILED, function=self._function.label, error=error)
         if self._exit is not None:
             await asyncio.wait([self._exit], timeout=1)  # a process that waits for a disk ends only later
-
-
-def _environ() -> dict[str, str]:
-    """After a change of the user, the variables still describe root. A service of systemd may have no HOME at all."""
-    environ = python_process.environ()
-    user, _, starter = os.getresuid()
-    if user != starter or "HOME" not in environ:
-        with suppress(KeyError):  # a container can run with an id that has no account
-            account = pwd.getpwuid(user)
-            environ.update(HOME=account.pw_dir, USER=account.pw_name, LOGNAME=account.pw_name)
-    return environ

@@ -1,12 +1,14 @@
 """When `command` runs. The provider is a file that counts calls."""
 
 from pathlib import Path
+from pwd import getpwuid
 
 import pytest
 
-from balancer.floating.messages import Settings
+from balancer.floating.messages import Settings, Sight
+from balancer.floating.problems import problems_of
 from balancer.floating.provider import GIVE_WAY_FOR, TIMEOUT, Provider
-from balancer.floating.rules import Actions, Rules, State
+from balancer.floating.rules import Actions, Fitness, Rules, State
 from tests.support.daemons.daemon import wait_until
 
 pytestmark = pytest.mark.filterwarnings("ignore::ResourceWarning")  # `subprocess` reaps a killed command later
@@ -52,8 +54,21 @@ def test_after_three_failures_another_machine_may_try(tmp_path: Path) -> None:
     assert not holder.provider.trouble(3 + GIVE_WAY_FOR)
 
 
-def test_a_command_that_hangs_is_killed(tmp_path: Path) -> None:
+def test_a_command_that_hangs_is_killed_and_another_machine_may_try(tmp_path: Path) -> None:
     holder = Holder(tmp_path, "sleep 600")
     holder.step(0)
     holder.step(TIMEOUT + 1)
     assert (holder.provider.is_routed, holder.provider.failure) == (False, "the command sh did not end within 90 s")
+    assert holder.provider.trouble(TIMEOUT + 1) == holder.provider.failure
+
+
+def test_a_holder_is_a_problem_until_its_command_has_succeeded() -> None:
+    sight = Sight(State("a", Fitness(ready=True)), (State("b", Fitness(ready=True, is_routed=False), holds=True),))
+    (problem,) = problems_of(sight, Settings("a", ("203.0.113.7",), None, ("true",), 10, ("", 0), 0, 0))
+    assert problem.text == "the command has not yet routed 203.0.113.7 to b"
+
+
+def test_it_finds_its_credentials_in_the_home_of_the_user(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delenv("HOME", raising=False)  # as under systemd
+    Holder(tmp_path, 'printf %s "$HOME" >> "$0"').calls_until(0)
+    assert (tmp_path / "calls").read_text().strip() == getpwuid(0).pw_dir

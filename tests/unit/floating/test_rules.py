@@ -50,6 +50,18 @@ def test_a_holder_that_is_not_ready_stays_until_another_is() -> None:
     assert network.holders() == "b"
 
 
+@pytest.mark.parametrize(
+    ("standby", "holder"),
+    [(READY, "b"), (Fitness(ready=True, lacks=1), "a"), (reaching({1}, set()), "a")],
+    ids=["complete", "the same slip", "cut off from a pool"],
+)
+def test_a_holder_that_lacks_a_further_address_leaves_only_for_a_better_machine(standby: Fitness, holder: str) -> None:
+    network = settled("ab")
+    network["a"].fitness, network["b"].fitness = Fitness(ready=True, lacks=1), standby
+    network.run(35)
+    assert (network.holders(), network.takeovers) == (holder, 1 if holder == "a" else 2)
+
+
 def test_without_a_ready_peer_a_stall_does_not_end_the_address() -> None:
     network = settled("a")
     network["a"].is_frozen = True
