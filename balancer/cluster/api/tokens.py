@@ -8,7 +8,7 @@ password changes, the user is deleted, or users are disabled.
 
 - If a member has not seen a token before, it accepts the token only within five minutes after the log-in. A client that
   moves to another member later has to log in again. etcd has the same rule.
-- If the clocks of two members differ by more than five minutes, a token is valid only at the member that issued it.
+- Monotonic clocks measure this age. The date stands in only if the process that issued the token is unknown here.
 - A member that lags behind may not know the user or the key yet. It has to catch up before it checks the token: see
   `is_ahead`.
 """
@@ -23,6 +23,7 @@ from typing import Final
 import msgspec
 
 from balancer.clock import monotonic, wall
+from balancer.cluster.peers.clocks import Moment, PeerClocks
 from balancer.cluster.store.command import Caller
 from balancer.cluster.store.users import User, Users
 
@@ -47,6 +48,7 @@ class _Proof(msgspec.Struct, frozen=True, array_like=True):
     login: int
     index: int
     issued: float
+    moment: Moment = Moment()
 
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -57,6 +59,7 @@ class Tokens:
     """Issues and checks the tokens at one member. `now` is a monotonic clock, and `wall` is the wall clock."""
 
     def __init__(self, now: Callable[[], float] = monotonic, wall: Callable[[], float] = wall) -> None:
+        self.clocks = PeerClocks()
         self._now = now
         self._wall = wall
         self._key = b""
@@ -65,7 +68,8 @@ class Tokens:
 
     def issue(self, users: Users, user: User, index: int) -> str:
         """Return a new token for a user that has given the right password. `users` must have a key for tokens."""
-        text = _text(_encode(_Proof(user.name, user.login, index, self._wall())))
+        moment = Moment(self.clocks.own, self._now())
+        text = _text(_encode(_Proof(user.name, user.login, index, self._wall(), moment)))
         token = f"{text}.{_signature(text, users.token_key)}"
         self._forget_others(users)
         self._use(token, Caller(user.name, None, user.login))
@@ -83,7 +87,8 @@ class Tokens:
             if proof is None:
                 return None
             caller = Caller(proof.user, None, proof.login)
-            valid = abs(self._wall() - proof.issued) <= LIFETIME
+            age = self.clocks.age_of(proof.moment, self._now())
+            valid = abs(self._wall() - proof.issued if age is None else age) <= LIFETIME
         if not valid or not users.is_logged_in(caller.user, caller.login):
             self._seen.pop(token, None)
             return None

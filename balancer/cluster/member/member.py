@@ -404,6 +404,7 @@ class RunningMember:
         peers.needed_kind = gate.needed_kind
         service.guard_by(gate)
         service.users.admin_token = self.admin_token
+        service.users.tokens.clocks = peers.clocks
         service.users.revoked = self.revoked
         service.programs.everybody_registers = settings.insecure
         service.seeds = settings.seeds

@@ -31,6 +31,7 @@ from typing import Annotated, Literal
 import msgspec
 
 from balancer.cluster.engine.log_entry import BASE_KIND, EntryKind, NodeId
+from balancer.cluster.peers.clocks import Moment
 from balancer.cluster.peers.frames import (
     ADDRESS_MAX,
     FrameError,
@@ -89,6 +90,7 @@ class Hello(msgspec.Struct, frozen=True, array_like=True, tag="hello"):
     engine: Name = "raft"
     moves: Number = 0
     has_moved_data: bool = False
+    time: Moment = Moment()
 
 
 class Proof(msgspec.Struct, frozen=True, array_like=True, tag="proof"):
@@ -126,6 +128,7 @@ class PeerIdentity(msgspec.Struct, frozen=True):
     engine: str = "raft"
     moves: int = 0
     has_moved_data: bool = False
+    time: Moment = Moment()  # at which its handshake began
 
 
 class Channel(msgspec.Struct, frozen=True):
@@ -258,6 +261,7 @@ class Handshake(msgspec.Struct):
                 engine=own.engine,
                 moves=own.moves,
                 has_moved_data=own.has_moved_data,
+                time=own.time,
             )
         )
         return frame_bytes(self._hello, None)
@@ -273,6 +277,7 @@ class Handshake(msgspec.Struct):
             engine=printable(hello.engine),
             moves=hello.moves,
             has_moved_data=hello.has_moved_data,
+            time=hello.time,
         )
         if hello.version < OLDEST or hello.oldest > VERSION:
             raise HelloError(

@@ -17,7 +17,11 @@ from functools import partial
 from pathlib import Path
 from random import Random
 
+from msgspec.structs import replace
+
+from balancer.clock import monotonic
 from balancer.cluster.engine.log_entry import BASE_KIND, NodeId
+from balancer.cluster.peers.clocks import Moment, PeerClocks
 from balancer.cluster.peers.connection import End, Ending, PeerConnection, PeerError, PeerLimits
 from balancer.cluster.peers.frames import (
     ENGINE_MESSAGES,
@@ -106,6 +110,7 @@ class Peers:
         # Returns an `EntryKind`. Peers whose program cannot apply entries of this kind are refused.
         self.needed_kind: Callable[[], int] = lambda: BASE_KIND
         self.is_automatic = False  # the membership
+        self.clocks = PeerClocks(int.from_bytes(os.urandom(7)))
         self._newest_kinds: dict[NodeId, int] = {}
         self._security = security or Security()
         self._limits = limits or PeerLimits()
@@ -310,7 +315,7 @@ class Peers:
     def _handshake(self, purpose: Purpose, expected: Member | None = None, *, initiator: bool = True) -> Handshake:
         tls = self._security.tls
         return Handshake(
-            self.identity,
+            replace(self.identity, time=Moment(self.clocks.own, monotonic())),
             os.urandom(NONCE_SIZE),
             self._security.current_secret(),
             known=self.members,
@@ -354,6 +359,7 @@ class Peers:
         if up:
             self._follow(peer)
             self._newest_kinds[node_id] = peer.newest_kind
+            self.clocks.learn(peer.time, monotonic())
             if peer.address:
                 self._connected[node_id] = Member(node_id, peer.name, peer.address, peer.uuid)
             if link := self._links.get(node_id):

@@ -125,8 +125,11 @@ class Authority:
     def ends(self) -> datetime:
         return self._certificate.not_valid_after_utc
 
-    def member(self, name: str, hosts: Sequence[str], now: datetime) -> Issued:
-        """Make the certificate of a member. `hosts` are the names and IP addresses at which it is reached."""
+    def member(self, name: str, hosts: Sequence[str], now: datetime | None) -> Issued:
+        """Make the certificate of a member. `hosts` are the names and IP addresses at which it is reached.
+
+        Without `now`, it is valid at any date. This is only for a key that never leaves the process.
+        """
         unit = x509.NameAttribute(NameOID.ORGANIZATIONAL_UNIT_NAME, f"member {name}"[:COMMON_NAME_MAX])
         names = [_general_name(host) for host in hosts]
         return self._issue(x509.Name([unit]), now, names, is_server=True)
@@ -177,11 +180,13 @@ class Authority:
             raise AuthorityError("is not a certificate of this authority") from None
         return found
 
-    def _issue(self, subject: x509.Name, now: datetime, names: list[x509.GeneralName], *, is_server: bool) -> Issued:
+    def _issue(
+        self, subject: x509.Name, now: datetime | None, names: list[x509.GeneralName], *, is_server: bool
+    ) -> Issued:
         key = _new_key()
-        ends = min(now + LIFE, self.ends)
+        begins, ends = _ALWAYS if now is None else (now, min(now + LIFE, self.ends))
         purposes = [ExtendedKeyUsageOID.CLIENT_AUTH]
-        builder = _builder(subject, self._certificate.subject, key, now, ends)
+        builder = _builder(subject, self._certificate.subject, key, begins, ends)
         if is_server:
             purposes.append(ExtendedKeyUsageOID.SERVER_AUTH)
         if names:

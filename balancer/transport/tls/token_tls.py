@@ -4,6 +4,8 @@ Each token gives the key of one CA, so each member issues its own certificates, 
 trusts both CAs. A connecting member asks for one of them with SNI, and tries the other if that fails. So two members
 connect if they have any token in common. Clients that ask for none get the oldest certificate, which all of them trust.
 
+The certificates between members are valid at any date, so that a wrong clock cuts no member off.
+
 Invariant: when a token is dropped, the connections that were verified with its CA end.
 """
 
@@ -150,7 +152,7 @@ class TokenTls:
         offers, for_members = {}, []
         for fingerprint, authority in authorities.items():
             server_name = f"{fingerprint}.token.invalid"
-            pair = stored(server_name, authority.member("of the token", [server_name], now))
+            pair = stored(server_name, authority.member("of the token", [server_name], None))
             files[fingerprint] = authority.certificate
             context = client_context(model.PoolTls(ca=fingerprint, cert=pair.cert, key=pair.key), files)
             offers[fingerprint] = Offer(context, server_name)

@@ -4,6 +4,7 @@ import pytest
 
 from balancer.cluster.api import tokens
 from balancer.cluster.api.tokens import LIFETIME, Tokens, is_ahead
+from balancer.cluster.peers.clocks import Moment
 from balancer.cluster.store.command import Caller
 from balancer.cluster.store.requests_of_users import (
     AddUser,
@@ -75,7 +76,18 @@ def test_another_member_accepts_only_a_token_that_was_issued_recently() -> None:
     assert there.tokens.caller(token, users) is None
 
 
-def test_a_token_is_accepted_if_the_clocks_differ_by_less_than_its_lifetime() -> None:
+@pytest.mark.parametrize("apart", [-1e6, LIFETIME + 1, 1e8])
+@pytest.mark.parametrize("age", [LIFETIME - 1, LIFETIME + 1])
+def test_wall_clocks_do_not_count_between_members_that_have_met(apart: float, age: float) -> None:
+    users, here, there = some_users(), Member(), Member(wall=1_000_000.0 - apart)
+    here.tokens.clocks.own, there.clock.now = 1, 9000.0
+    there.tokens.clocks.learn(Moment(1, here.clock()), there.clock())
+    token = here.tokens.issue(users, app(users), 7)
+    there.wait(age)
+    assert (there.tokens.caller(token, users) is not None) is (age < LIFETIME)
+
+
+def test_the_date_stands_in_for_an_unknown_issuer() -> None:
     users, here = some_users(), Member(wall=1_000_000.0)
     token = here.tokens.issue(users, app(users), 7)
     for apart, accepted in ((-LIFETIME - 1, False), (-LIFETIME + 1, True), (LIFETIME - 1, True), (LIFETIME + 1, False)):

@@ -1,15 +1,19 @@
 """Links whose certificates come from the cluster token: wrong tokens, rotation, and the move to a token."""
 
 from collections.abc import Callable
+from datetime import datetime
 from unittest.mock import Mock
 
 import pytest
 from structlog.testing import capture_logs
 
+from balancer.clock import wall
+from balancer.cluster.peers.clocks import Moment
 from balancer.cluster.peers.peers import Security
 from balancer.credentials.cluster_token import ClusterToken
 from balancer.transport.api import tls_server
 from balancer.transport.tls import token_tls
+from balancer.transport.tls.certificate_authority import end_of
 from balancer.transport.tls.member_tls import MemberTls
 from balancer.transport.tls.token_tls import RENEW_AFTER, TokenTls
 from tests.unit.cluster.peers.test_encrypted_links import encrypted, refusals
@@ -66,6 +70,24 @@ def test_both_members_name_a_wrong_token_and_do_not_fall_back_to_their_secret(lo
     run(test, loop)
 
 
+@pytest.mark.parametrize("years", [-20, 1])
+def test_members_with_different_dates_connect_and_learn_each_others_clocks(
+    monkeypatch: pytest.MonkeyPatch, years: int
+) -> None:
+    with monkeypatch.context() as patch:
+        patch.setattr(token_tls, "wall", lambda: wall() + years * 365 * 86_400)
+        wrong = token(OLD)
+
+    async def test() -> None:
+        one, two = Site(1, token(OLD), tells_address=True), Site(2, wrong, tells_address=True)
+        await meet(one, two)
+        await one.until(lambda: one.peers.linked() == (2,))
+        assert one.peers.clocks.age_of(Moment(two.peers.clocks.own, 0.0), 100.0) == pytest.approx(100, abs=10)
+        await part(one, two)
+
+    run(test)
+
+
 def test_a_member_without_a_token_is_told_what_it_lacks() -> None:
     async def test() -> None:
         one, two = Site(1, token(OLD)), Site(2)
@@ -99,20 +121,17 @@ def test_dropping_a_token_ends_only_the_links_that_depend_on_it(loop: str) -> No
     run(test, loop)
 
 
-def test_certificates_renew_themselves(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_certificate_for_clients_renews_itself(monkeypatch: pytest.MonkeyPatch) -> None:
+    def end(own: TokenTls) -> datetime:
+        return end_of(own._contexts.files["clients.pem"])
+
     async def test() -> None:
         with monkeypatch.context() as patch:
-            patch.setattr(token_tls, "wall", lambda: 2 * RENEW_AFTER)  # they have expired long ago
-            security = token(OLD)
-        assert isinstance(security.tls, TokenTls)
-        one, two = Site(1, security), Site(2, token(OLD))
-        with capture_logs() as logged:
-            two.knows(one)
-            await two.until(lambda: refusals(logged, "us"))
-        assert refusals(logged, "us") == {"the certificate of the other member has expired"}
-        await security.tls.renew()
-        await meet(one, two)
-        await part(one, two)
+            patch.setattr(token_tls, "wall", lambda: 2 * RENEW_AFTER)
+            own = TokenTls(ClusterToken((OLD,)).ca_keys, ())
+        assert end(own).timestamp() < wall()
+        await own.renew()
+        assert end(own).timestamp() > wall()
 
     run(test)
 
