@@ -99,6 +99,18 @@ def test_a_machine_that_boots_with_a_wrong_clock_learns_the_rest_from_the_others
             assert statuses(first, rebooted) == [200, 200]
 
 
+@pytest.mark.parametrize(("scope", "error"), [("--cluster", YEAR), ("--local", YEAR), ("--local", -YEAR)])
+def test_a_clock_that_is_corrected_after_a_reboot_gives_the_right_end(fleet, scope, error):
+    with fleet.machine("n1") as only:
+        only.done("maintenance", "all", "--for", "90m", scope)
+    with fleet.machine("n1", clock_error=error) as only:  # an hour later
+        only.virtual.processes.clock_error = 0
+        skip(only, 1700)
+        assert statuses(only) == [503]
+        skip(only, 200)
+        assert statuses(only) == [200]
+
+
 def test_a_start_waits_at_most_two_seconds_for_the_cluster(fleet):
     with fleet.machine("n1") as first:
         with fleet.machine("n2"):

@@ -407,7 +407,7 @@ class AppliedDecisions:
         for converted in (self._copy_of_cluster, self._marks):
             if converted is not None and self._saved.survives_reboot:
                 converted.save(None)
-        if before.restrictions(0.0) != self.changes.restrictions(0.0):
+        if before.restrictions(0.0) != self.changes.restrictions(0.0) or after.clocks.was_set_since(before.clocks):
             self._restrictions_changed()
 
     def _read(self, pools: Sequence[Pool]) -> DecisionRecord:

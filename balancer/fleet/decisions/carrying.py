@@ -94,7 +94,10 @@ class _Carrier:
             return False
         if decision.pool:
             self._end(decision, "it was absent for too long")
-        return True
+        countdown = self.live.countdowns.get(decision.id)
+        if decision.pool or countdown is None or countdown.date is None or decision.subject in self.live.of_cluster:
+            return True
+        return self._now - self.live.clocks.offset >= countdown.latest  # after a reboot, NTP may yet correct the date
 
     def _place_added(self, decision: Decision) -> None:
         pool = self._written.pool_of(decision)
