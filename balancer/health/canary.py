@@ -24,6 +24,7 @@ _AT_TIMEOUT = 0.002  # there is only one such look in a step
 _FAILS_SHARE = 0.5
 _REJECTS_SHARE = 0.9
 _REJECTS_REQUESTS = 20
+_WITHOUT_OLD = 10  # failures of a route that the old version has not served meanwhile
 
 
 class Verdict(StrEnum):
@@ -33,9 +34,13 @@ class Verdict(StrEnum):
 
 
 class Routes:
-    """The results of both versions by route, during the whole deployment. `earlier` has the old version's 4xx."""
+    """The results of both versions by route, during the whole deployment. `earlier` has the old version's 4xx.
+
+    `before` has its attempts and failures if all traffic has moved at once, so that no route has both versions.
+    """
 
     def __init__(self, earlier: Results) -> None:
+        self.before: Results | None = None
         self._earlier = earlier
         self._new: defaultdict[str, Counter[str]] = defaultdict(Counter)
         self._old: defaultdict[str, Counter[str]] = defaultdict(Counter)
@@ -53,7 +58,7 @@ class Routes:
     def _comparisons(self) -> Iterator[tuple[str, Results, Results, float]]:
         for route, new in self._new.items():
             old = self._old[route]
-            yield f"route {route} fails", _share(new, "failed"), _share(old, "failed"), _FAILS_SHARE
+            yield f"route {route} fails", _share(new, "failed"), self._old_failures(new, old), _FAILS_SHARE
             yield f"route {route} lacks pages (404)", _share(new, "missing_page"), _share(old), _FAILS_SHARE
         new = sum(self._new.values(), Counter())
         old = sum(self._old.values(), Counter())
@@ -61,6 +66,13 @@ class Routes:
         kinds = ("rejected", "missing_file") if new.total() >= _REJECTS_REQUESTS else ("rejected",)
         usual = _share(old, "rejected") if old else self._earlier
         yield "requests are rejected with 4xx", _share(new, *kinds), usual, _REJECTS_SHARE
+
+    def _old_failures(self, new: Counter[str], old: Counter[str]) -> Results:
+        """Without counts, assume that the route had the same share of the traffic, and all the failures."""
+        if old or self.before is None or new["failed"] < _WITHOUT_OLD:
+            return _share(old, "failed")
+        requests = self.before.requests * new.total() // sum(each.total() for each in self._new.values())
+        return Results(requests, min(self.before.failures, requests))
 
 
 class Canary:
@@ -80,6 +92,7 @@ class Canary:
         self.new, self.old = Results(), Results()
         self.routes = Routes(Results(earlier.requests, rejected))
         self.finding = ""
+        self._steps = 0
         self._is_last = False
         self._usual_in_flight = in_flight
         self._all_old = Results(earlier.requests - rejected, earlier.failures)
@@ -90,6 +103,9 @@ class Canary:
         if self._passes():
             self.new, self.old = Results(), Results()
         self._is_last = percent == 100
+        if self._is_last and not self._steps:
+            self.routes.before = Results(self._all_old.requests, self._all_old.failures)
+        self._steps += 1
         if self._is_last:
             self.old = Results(self._all_old.requests, self._all_old.failures)
 

@@ -117,3 +117,13 @@ def test_a_version_that_has_never_worked_does_not_pass_the_last_step() -> None:
     canary.begin_step(100)
     canary.add(Results(1, 1), Results())
     assert canary.verdict(STEP_TIMEOUT) is Verdict.WORSE
+
+
+@pytest.mark.parametrize(("old_failures", "verdict"), [(0, Verdict.WORSE), (300, Verdict.PASSED)])
+def test_a_rare_route_that_fails_is_noticed_in_a_single_step(old_failures: int, verdict: Verdict) -> None:
+    canary = Canary(Results(60_000, old_failures), step_time=4, step_timeout=8)
+    canary.begin_step(100)
+    canary.add(Results(4000, 20), Results())
+    canary.routes.add("pages", "new", "served", 3980)
+    canary.routes.add("pay", "new", "failed", 20)
+    assert canary.verdict(4) is verdict
