@@ -33,6 +33,7 @@ class Decision(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     entry: Backend | None = None  # the backend at the time of the decision; None if its writer did not say
     deployed: Deployed | None = None
     route: Mark | None = None  # the route of a maintenance at the time of the decision
+    twins: tuple[str, ...] | None = None  # digests of the matches of the other routes with such a name; None if unknown
     was: Place | None = None  # its former names
     is_written: bool = False  # it does not come from the `backends_from` of its pool
     has_moved: bool = False  # the file has given it another address since
