@@ -1,5 +1,7 @@
 """A maintenance stays with its route through edits and restarts, also in a cluster."""
 
+import re
+
 import pytest
 
 from tests.support.virtual.daemon import virtual_daemon
@@ -7,6 +9,7 @@ from tests.support.virtual.fleet import Fleet
 
 SHOP = "{match: {path_prefix: /shop}, respond: {body: shop}}"
 STAFF = '{match: {path_prefix: /shop, headers: {X-Staff: "1"}}, respond: {body: staff}}'
+NARROWER = SHOP.replace("/shop", "/shop, methods: [GET]")
 BLOG = "{match: {path_prefix: /blog}, respond: {body: blog}}"
 
 
@@ -88,6 +91,32 @@ def test_a_start_with_an_edited_file_follows_the_route(tmp_path):
         assert visitor_and_staff(virtual) == (503, 200)
         virtual.reload(routes(STAFF, SHOP, BLOG))
         maintain(virtual, "shop-2", end=True)
+        assert visitor_and_staff(virtual) == (200, 200)
+
+
+@pytest.mark.parametrize(
+    ("before", "name", "after", "answers"),
+    [
+        ([SHOP], "shop", [STAFF, NARROWER], (503, 200)),
+        ([STAFF, SHOP], "shop", [SHOP], (200, 200)),
+        ([STAFF, SHOP], "shop-2", [NARROWER], (503, 503)),
+        ([STAFF, SHOP], "shop", [STAFF.replace("/shop", "/shop, methods: [GET]"), NARROWER], (200, 503)),
+    ],
+    ids=["inserted above the edited one", "removed", "edited and moved up", "both edited"],
+)
+def test_a_start_closes_no_other_route(tmp_path, before, name, after, answers):
+    def at_one_pool(each):
+        return re.sub(r"respond: {.*?}", "pool: app", routes(*each)) + "\npools: {app: {backends: [10.0.0.1:80]}}"
+
+    with virtual_daemon(tmp_path) as virtual:
+        virtual.start(at_one_pool(before))
+        maintain(virtual, name)
+    with virtual_daemon(tmp_path) as virtual:
+        virtual.start(at_one_pool(after))
+        assert visitor_and_staff(virtual) == answers
+        virtual.reload(at_one_pool([*after, BLOG]))
+        [listed] = virtual.admin("/api/v1/restrictions")["restrictions"]
+        maintain(virtual, listed["name"], end=True)
         assert visitor_and_staff(virtual) == (200, 200)
 
 

@@ -6,8 +6,6 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
-from msgspec.structs import replace
-
 from balancer.admin.api import json_response, reading
 from balancer.admin.change_requests import BadRequestError, author_of, decoded_body
 from balancer.admin.changes import RefusedChangeError
@@ -104,7 +102,7 @@ class RestrictionRequests(Part):
         self._decisions.count_down()
         self._check(order, name)
         if order.kind == "maintenance" and not order.end and self._decisions.routes:
-            decision = replace(decision, route=self._decisions.routes.mark(name))
+            decision = self._decisions.routes.marked(decision)
         outcome = await self._operator.decide(decision, everywhere=order.everywhere, author=author_of(request))
         self._publish()
         if not outcome.everywhere:  # the cluster's part logs the others

@@ -5,6 +5,7 @@ first one becomes `shop-2`. A reload refuses such an edit. A start cannot, so it
 """
 
 import json
+import re
 from collections.abc import Iterator
 from functools import cached_property
 from hashlib import sha256
@@ -16,6 +17,9 @@ from balancer.config.model import Config, Route
 from balancer.fleet.decisions.decision import Decision, Mark
 from balancer.fleet.decisions.descriptions import way_back
 from balancer.fleet.decisions.record import DecisionRecord
+
+_TWINS_MAX = 50  # a decision must fit into its key
+_REMOVED = "-removed"
 
 
 class Routes:
@@ -41,6 +45,18 @@ class Routes:
             self._marks[name] = self._digest(route.match), _hashed(listeners), self._digest(route.action)
         return self._marks.get(name)
 
+    def marked(self, decision: Decision) -> Decision:
+        """Add what identifies the route of a new maintenance."""
+        others = [name for name in self._twins_of(decision.name) if name != decision.name]
+        twins = tuple(self._match_of(name) for name in others) if len(others) <= _TWINS_MAX else None
+        return replace(decision, route=self.mark(decision.name), twins=twins)
+
+    def _twins_of(self, name: str) -> list[str]:
+        return [each for each in self.by_name if _are_twins(each, name)]
+
+    def _match_of(self, name: str) -> str:
+        return self._digest(self.by_name[name].match)
+
     def _digest(self, value: object) -> str:
         """Empty fields are left out, so that a new key of the configuration changes no mark."""
         if isinstance(value, tuple):
@@ -65,7 +81,18 @@ class Routes:
         same = [
             name for name, (match, _, action) in alike.items() if match and (action or _are_twins(name, decision.name))
         ]
-        return max(same, key=alike.__getitem__, default=decision.name)
+        return max(same, key=alike.__getitem__) if same else self._name_without_match(decision, alike)
+
+    def _name_without_match(self, decision: Decision, alike: dict[str, tuple[bool, bool, bool]]) -> str:
+        """The route was edited or removed. Its name may have gone to a former twin, or to a new route above it."""
+        name, known = decision.name, decision.twins
+        if known is None:
+            return name
+        unknown = [each for each in self._twins_of(name) if self._match_of(each) not in known]
+        edited = [each for each in unknown if all(alike[each][1:]) and _are_numbered_alike(each, name)]
+        if edited and not (known and name in edited):
+            return edited[-1]
+        return name + _REMOVED if name in self.by_name and name not in unknown else name
 
     def placed(self, live: DecisionRecord) -> DecisionRecord:
         """Give each maintenance the present name of its route. Call this after `carried_to`."""
@@ -84,6 +111,8 @@ def untold_moves(before: DecisionRecord, old: Routes, after: DecisionRecord, new
         if (mark := old.mark(decision.name)) is None:
             continue
         heir, closed = _heir(decision.name, mark, old, new), after.placed[decision.id].name
+        if closed not in new.by_name:
+            closed = decision.name
         name = json.dumps(decision.name)
         if heir not in ("", decision.name):
             other = ", and another `name` in the one that would take it" if decision.name in new.by_name else ""
@@ -127,6 +156,11 @@ def _heir(name: str, mark: Mark, old: Routes, new: Routes) -> str:
 def _are_twins(one: str, other: str) -> bool:
     """Whether two names differ only in the number that makes a generated name unique."""
     return one.rstrip("-0123456789") == other.rstrip("-0123456789")
+
+
+def _are_numbered_alike(one: str, other: str) -> bool:
+    """Whether both may be generated from one name. `api1` and `api2` are not."""
+    return re.sub(r"-\d+$", "", one) == re.sub(r"-\d+$", "", other)
 
 
 def _hashed(value: object) -> str:
