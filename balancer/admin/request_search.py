@@ -19,6 +19,7 @@ from balancer.credentials.cluster_token import ClusterToken, Purpose
 SEARCH: Final = "/requests"  # in place of the pool of an order; no pool has such a name
 ANSWER_WITHIN: Final = 4.0  # seconds
 FROM_EACH_MAX: Final = 200  # requests; the answer must fit into one key
+_NOT_JSON: Final = "JSON is malformed", "Expected `object`"  # release 0.10 takes a question for a deployment's order
 
 
 class Search(msgspec.Struct, frozen=True):
@@ -57,7 +58,8 @@ class RequestSearch:
             return f"no answer came through the cluster within {ANSWER_WITHIN:g} s"
         except (OutOfReachError, ValueError) as error:
             return str(error)
-        return "its release cannot answer this" if answer.code == "bad_body" else answer.body
+        is_older = answer.code == "bad_body" or answer.body.startswith(_NOT_JSON)
+        return "its release cannot answer this; run `balancer why` there" if is_older else answer.body
 
     async def answer(self, order: str, find: Callable[[Search], Awaitable[RequestList]]) -> Relayed:
         try:

@@ -60,6 +60,8 @@ def command(daemon: RunningDaemon, request_id: str, limit: int, client: str, *, 
     except RefusedError as error:
         if error.code != "bad_query":
             raise
+        if client and "unknown parameter" in str(error):
+            raise RefusedError("the running daemon is too old for --client; run `balancer upgrade`") from None
         answer = daemon.ask(path)  # a daemon of the last release knows only its own requests
     found = daemon.decoded(answer, RequestList)
     print_notes(found.gaps)

@@ -49,11 +49,11 @@ def _marked(bind: model.Bind, file: File) -> model.Bind:
 def _metrics(file: File, base: str) -> model.Metrics | None:
     if file.metrics is None:
         return None
-    return model.Metrics(bind=tuple(plain_bind(form, base) for form in file.metrics.bind))
+    return model.Metrics(bind=tuple(_marked(plain_bind(form, base), file) for form in file.metrics.bind))
 
 
 def _admin(file: File, base: str) -> model.Admin:
-    first, *further = (plain_bind(form, base, 0o600) for form in file.admin.bind)
+    first, *further = (_marked(plain_bind(form, base, 0o600), file) for form in file.admin.bind)
     return same(file.admin, model.Admin, base, bind=first, further_binds=tuple(further))
 
 

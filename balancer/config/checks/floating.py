@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 
 from balancer.config.reading.source import Path, Source
-from balancer.config.schema.addresses import backend_address
+from balancer.config.schema.addresses import backend_address, bind_address
 from balancer.config.schema.file import File
 from balancer.errors import Problem
 
@@ -29,3 +29,16 @@ def check_floating(file: File, source: Source) -> Iterator[Problem]:
     members = {backend_address(address)[0] for address in embedded.by_name.values()}
     for address in sorted(members.intersection(section.addresses)):
         yield source.problem(_PLACE, f"{address} is the address of a member; write one that no machine has")
+    if not section.command and file.listeners and not source.damaged(("listeners",)):
+        yield from _unserved(section.addresses, file, source)
+
+
+def _unserved(addresses: list[str], file: File, source: Source) -> Iterator[Problem]:
+    """Only a warning, because a firewall may redirect the visitors."""
+    hosts = {bind_address(form.address)[0] for each in file.listeners.values() for form in each.bind if form.address}
+    for address in addresses:
+        wildcard, written = ("::", "[::]") if ":" in address else ("0.0.0.0", "0.0.0.0")
+        if hosts.isdisjoint((address, wildcard)):
+            yield source.problem(
+                _PLACE, f"no listener accepts visitors at {address}; bind one to {written}", warning=True
+            )

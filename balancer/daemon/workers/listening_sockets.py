@@ -511,7 +511,7 @@ def _another(family: int, where: tuple[object, ...], bind: Bind, *, ahead: bool 
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
         if family == socket.AF_INET6:
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
-        bind_to(sock, where, ahead=ahead)
+        bind_to(sock, where, ahead=ahead or bind.floats)
     except OSError as error:
         sock.close()
         raise BindError(bind, error.strerror or str(error)) from error

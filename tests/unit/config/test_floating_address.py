@@ -56,6 +56,17 @@ def test_a_listener_may_bind_the_address_at_a_machine_that_lacks_it() -> None:
     assert [bind.floats for bind in config("10.0.0.100").listeners[0].bind] == [True, False]
 
 
+def test_so_may_the_admin_api() -> None:
+    admin = "admin: {bind: ['127.0.0.1:9901', '10.0.0.100:9901']}"
+    assert [bind.floats for bind in config("10.0.0.100", f"{CLUSTER}\n{admin}").admin.binds] == [False, True]
+
+
+def test_an_address_without_a_listener_gets_a_warning() -> None:
+    text = f"floating_address: [10.0.0.100, 'fd00::1']\n{CLUSTER}\n{SITE}"
+    (warning,) = (str(each) for each in load(text.encode(), "a.yaml", {}).warnings if "no listener" in str(each))
+    assert "at fd00::1; bind one to [::]" in warning
+
+
 def test_no_included_or_pushed_file_may_name_it() -> None:
     (problem,) = form_problems(f"floating_address: 10.0.0.100\n{SITE}".encode(), "cluster:site")
     assert "floating_address" in str(problem)

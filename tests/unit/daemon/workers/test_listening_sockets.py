@@ -202,6 +202,16 @@ def test_an_address_that_overlaps_with_an_open_address_can_be_opened_too(old: st
     bindings.close()
 
 
+def test_a_floating_address_that_this_machine_lacks_can_replace_the_wildcard() -> None:
+    port = free_ports(1)[0]
+    bindings = ListeningSockets.open(config_of(listener("a", Bind(host="0.0.0.0", port=port)), workers=1))
+    floating = Bind(host="192.0.2.100", port=port, floats=True)
+    change = rebind(bindings, config_of(listener("a", floating), workers=1), range(1))
+    assert [each.sock.getsockname() for each in change.added] == [(floating.host, port)]
+    bindings.undo(change)
+    bindings.close()
+
+
 def test_added_workers_get_new_sockets_and_removing_workers_closes_no_socket(tmp_path: Path) -> None:
     path = str(tmp_path / "s")
     config = config_of(listener("a", LOOPBACK, Bind(path=path)), workers=1)
