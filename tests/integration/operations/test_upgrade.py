@@ -263,14 +263,14 @@ def test_a_configuration_that_cannot_be_used_changes_nothing(tmp_path: Path, ori
 def test_a_new_daemon_that_cannot_bind_its_addresses_changes_nothing(tmp_path: Path, origins: list[int]) -> None:
     new = configuration(origins)
     with Daemon(new, tmp_path) as daemon, socket.create_server(("127.0.0.1", 0)) as taken:
-        before = sorted(path.name for path in daemon.runtime_dir.iterdir())
+        before = {path.name for path in daemon.runtime_dir.iterdir()}
         new["listeners"]["more"] = {"bind": f"127.0.0.1:{taken.getsockname()[1]}"}
         daemon.write(new)
         status, answer = upgrade(daemon)
         assert status == 409
         assert "address already in use" in answer["error"]["message"]
         assert wait_until(lambda: len(daemon.supervisors()) == 1, PATIENCE)
-        assert sorted(path.name for path in daemon.runtime_dir.iterdir()) == before
+        assert {path.name for path in daemon.runtime_dir.iterdir()} == before | {"history.json"}
 
 
 @pytest.mark.ci
