@@ -14,7 +14,8 @@ from coverage.exceptions import NoDataError
 
 PROJECT = Path(__file__).resolve().parent.parent
 _SETTINGS = tomllib.loads((PROJECT / "pyproject.toml").read_text(encoding="utf-8"))["tool"]["coverage"]["run"]
-PACKAGES = tuple(folder.removeprefix("balancer/") for folder in _SETTINGS["source"])
+_SOURCES = (*_SETTINGS["source"], *(module.replace(".", "/") for module in _SETTINGS["source_pkgs"]))
+PACKAGES = tuple(source.removeprefix("balancer/") for source in _SOURCES)
 LIMIT = 95.0  # percent of branches
 
 
@@ -31,7 +32,8 @@ def shortfalls(files: Mapping[str, Any]) -> list[str]:
     """Print the coverage of each package with its subpackages, and return the packages below the limit."""
     short = []
     for package in PACKAGES:
-        own = [file["summary"] for name, file in files.items() if name.startswith(f"balancer/{package}/")]
+        prefixes = (f"balancer/{package}/", f"balancer/{package}.py")
+        own = [file["summary"] for name, file in files.items() if name.startswith(prefixes)]
         total = sum(summary["num_branches"] for summary in own)
         percent = 100 * sum(summary["covered_branches"] for summary in own) / total if total else 0.0
         print(f"{package:16} {percent:6.2f} % of {total} branches{'' if percent >= LIMIT else f'  BELOW {LIMIT} %'}")

@@ -2,7 +2,7 @@
 
 import pytest
 
-from balancer.floating.heartbeats import Heartbeats
+from balancer.floating.heartbeats import PEERS_MAX, Heartbeats
 from balancer.floating.rules import State
 
 OLD, NEW = b"o" * 32, b"n" * 32
@@ -62,3 +62,14 @@ def test_another_token_another_address_and_changed_bytes_get_no_reply() -> None:
     changed = [signed[:-1] + bytes([signed[-1] ^ 1]), *(signed[:length] for length in range(len(signed)))]
     for datagram in foreign + changed:
         assert machine(1).receive(datagram, A, 5.0) == (None, b"")
+
+
+def test_the_number_of_peers_has_a_bound() -> None:
+    a = machine(1)
+
+    def is_accepted(name: str) -> bool:
+        other, state = machine(2), State(name)
+        other.receive(a.receive(other.pack(state, 5.0), A, 5.0).reply, state, 5.0)
+        return a.receive(other.pack(state, 5.0), A, 5.0).state == state
+
+    assert [is_accepted(f"b{number}") for number in range(PEERS_MAX + 1)] == [True] * PEERS_MAX + [False]
