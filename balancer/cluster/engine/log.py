@@ -9,6 +9,7 @@ does not know the commit index.
 from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
 from operator import attrgetter
+from zlib import crc32
 
 from balancer.cluster.engine.limits import ENTRY_OVERHEAD, Limits
 from balancer.cluster.engine.log_entry import Entry, EntryKind, SnapshotMark
@@ -17,6 +18,7 @@ from balancer.cluster.engine.refusals import SafetyBrokenError
 UNKNOWN = -1
 """`term_at` returns this if the entry was compacted or does not exist. No message has this term."""
 
+_CHECKED_BYTES = 512
 _MEMBERSHIP = EntryKind.MEMBERSHIP
 _term_of = attrgetter("term")
 
@@ -66,6 +68,10 @@ class Log:
             return False
         known = self.term_at(index)
         return term > self.base_term if known == UNKNOWN else term != known  # terms never decrease
+
+    def checksum_at(self, index: int) -> int:
+        """Return a checksum of the start of the entry at `index`, or 0 if the log lacks that entry."""
+        return 1 + crc32(self.entry(index).data[:_CHECKED_BYTES]) if self.base_index < index <= self.last_index else 0
 
     def entry(self, index: int) -> Entry:
         return self._entries[index - self.base_index - 1]

@@ -40,10 +40,11 @@ class DivergedError(SafetyBrokenError):
     """The leader's log contradicts an entry that is committed here. So a majority has forgotten confirmed writes."""
 
     def __init__(self, index: int, commit: int) -> None:
+        proof = f"entries up to {commit} are committed here" if index <= commit else "both entries have the same term"
         super().__init__(
-            f"the leader's log differs at {index}, but entries up to {commit} are committed here. A majority has lost "
-            "confirmed writes, probably by going back to old disk snapshots. To keep this member's data, first run "
-            "`balancer cluster snapshot save FILE --data-dir DIR` on this machine"
+            f"the leader's log differs at {index}, but {proof}. A majority has lost confirmed writes, probably by "
+            "going back to old disk snapshots. To keep this member's data, first run `balancer cluster snapshot save "
+            "FILE --data-dir DIR` on this machine"
         )
 
 

@@ -23,7 +23,10 @@ def is_foreign(state: State, message: Message) -> bool:
     index = message.chosen
     if type(message) is Fetched and message.entries:
         index = message.entries[0].index - 1
-    if not message.known_term or not state.log.contradicts(state.chosen, index, message.known_term):
+    checksum = message.known_checksum
+    has_other_data = checksum and state.log.checksum_at(index) not in (0, checksum)
+    has_other_term = message.known_term and state.log.contradicts(state.chosen, index, message.known_term)
+    if not has_other_data and not has_other_term:
         return False
     leads = type(message) in (Accept, Heartbeat) or message.sender == state.leader
     if leads and message.term >= state.promised:

@@ -4,8 +4,9 @@ In every message, `term` is the highest ballot that the sender has promised. The
 up to `chosen`.
 
 `known_term` lets the receiver notice that their chosen values differ. It is the term of the value in slot `chosen`, or
-in `Fetched` of the value before the first entry. 0 means that the sender does not say. It is the last field, and
-releases that do not know it ignore it.
+in `Fetched` of the value before the first entry. 0 means that the sender does not say. `known_checksum` belongs
+to the same value, because a majority with old disks may use a ballot again. These are the last fields, and releases
+that do not know them ignore them.
 """
 
 from balancer.cluster.engine.log_entry import Entry, Slot, SnapshotMark
@@ -15,6 +16,7 @@ from balancer.cluster.engine.ready import Envelope
 class _Base(Envelope, frozen=True, kw_only=True):
     chosen: int
     known_term: int = 0
+    known_checksum: int = 0
 
 
 class Canvass(_Base, frozen=True, tag="canvass"):

@@ -14,7 +14,7 @@ from balancer.cluster.engine.log import Log
 from balancer.cluster.engine.log_entry import Membership, NodeId, Slot, SnapshotMark
 from balancer.cluster.engine.ready import ReadState, Receiving, SnapshotStore
 from balancer.cluster.engine.status import Role
-from balancer.cluster.paxos.message import Fetched, Message
+from balancer.cluster.paxos.message import Fetched, Heartbeat, Message
 
 if TYPE_CHECKING:
     from random import Random
@@ -132,8 +132,16 @@ class State:
     def send(self, kind: type[Message], to: NodeId, *fields: Any, after_sync: bool = False) -> None:
         """Send a message. It waits for the disk if `after_sync` is set, or if its ballot is not on disk yet."""
         log = self.log
-        known_term = log.term_at(fields[0][0].index - 1) if kind is Fetched else log.last_term
-        message = kind(*fields, sender=self.id, to=to, term=self.promised, chosen=log.last_index, known_term=known_term)
+        known = fields[0][0].index - 1 if kind is Fetched else log.last_index
+        message = kind(
+            *fields,
+            sender=self.id,
+            to=to,
+            term=self.promised,
+            chosen=log.last_index,
+            known_term=log.term_at(known),
+            known_checksum=log.checksum_at(known) if kind is Fetched or kind is Heartbeat else 0,
+        )
         waits = after_sync or self.ballot_on_disk != self.promised
         (self.messages_after_sync if waits else self.messages).append(message)
 

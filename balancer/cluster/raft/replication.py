@@ -137,6 +137,7 @@ def on_append(core: Core, message: Append) -> None:
         return
     if message.previous_index <= core.commit:
         _check_committed(core, message)
+    _check_same_terms(core, message.entries)
     if message.previous_index < core.commit:
         _accept(core, message.sender, core.commit)  # every leader's log has the entries that are committed here
         return
@@ -160,6 +161,16 @@ def _check_committed(core: Core, message: Append) -> None:
     covered = min(len(message.entries), core.commit - message.previous_index)
     term = message.entries[covered - 1].term if covered else message.previous_term
     commit.check_leader_has(core, message.previous_index + covered, term)
+
+
+def _check_same_terms(core: Core, entries: tuple[Entry, ...]) -> None:
+    """Index and term identify an entry (section 5.3), unless a majority with old disks has used a term again."""
+    log = core.log
+    for entry in entries:
+        if entry.index > log.last_index:
+            return
+        if entry.index > log.base_index and (own := log.entry(entry.index)).term == entry.term and own != entry:
+            raise DivergedError(entry.index, core.commit)
 
 
 def well_formed(message: Append) -> bool:

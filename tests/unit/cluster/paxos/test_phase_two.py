@@ -107,7 +107,7 @@ def test_a_heartbeat_repeats_what_was_sent_and_what_was_confirmed() -> None:
     member = leader(heartbeat_ticks=2)
     propose(member, 2)
     assert only(Heartbeat, member.ticks(2), to=2) == [
-        Heartbeat(1, 3, 1, 1, sender=1, to=2, term=1, chosen=1, known_term=1)
+        Heartbeat(1, 3, 1, 1, sender=1, to=2, term=1, chosen=1, known_term=1, known_checksum=1)
     ]
 
 
