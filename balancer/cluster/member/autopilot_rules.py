@@ -15,7 +15,8 @@ Invariants:
 - No step lowers the number of seats, or raises it to an even number or above VOTERS_MAX.
 - A step changes at most one voter, and only a learner that has caught up gets a vote.
 - A member leaves only when an empty member has answered at its address, when it is silent and its disk has answered
-  at another address (move_rules.py), or when it is a spare that is dead.
+  at another address (move_rules.py), when it is a spare that is dead, or when it is a silent learner without a seat
+  to whose address another member has moved.
 
 Each step is an ordinary entry of the log. So it needs a majority, and cannot lose a confirmed write.
 """
@@ -134,13 +135,21 @@ def relocation(old: Membership, places: Mapping[NodeId, Place]) -> Step | None:
 
 
 def eviction(old: Membership, seeds: Collection[str], silent: Mapping[NodeId, float]) -> Step | None:
-    """Remove a dead spare. `silent` has the seconds since each member has last sent a frame."""
-    dead = [node_id for node_id, seconds in silent.items() if seconds >= DEAD_AFTER]
-    spares = spares_of(old, seeds) if dead else {}
-    for evicted in dead:
-        if evicted in spares:
-            staying = [member for member in decode_published(old.context) if member.node_id != evicted]
-            return Step(_membership(staying, old.voters, heirs_of(old)), "evicted", spares[evicted])
+    """Remove a dead spare, or a silent learner without a seat to whose address another member has moved.
+
+    `silent` has the seconds since each member has last sent a frame.
+    """
+    if max(silent.values(), default=0.0) < MOVED_AFTER:
+        return None
+    members, spares, heirs = decode_published(old.context), spares_of(old, seeds), heirs_of(old)
+    for member in members:
+        seconds = silent.get(member.node_id, 0.0)
+        if member.node_id not in old.learners or member.node_id in heirs or seconds < MOVED_AFTER:
+            continue
+        staying = [other for other in members if other is not member]
+        is_displaced = any(other.moves and other.address == member.address for other in staying)
+        if is_displaced or (member.node_id in spares and seconds >= DEAD_AFTER):
+            return Step(_membership(staying, old.voters, heirs), "evicted", member.name)
     return None
 
 

@@ -155,6 +155,18 @@ def test_only_an_unlisted_learner_without_a_seat_is_evicted() -> None:
     assert settled(step.membership, {}).voters == (1, 3, 9)
 
 
+def test_a_silent_member_to_whose_address_another_has_moved_leaves_once_it_has_no_seat() -> None:
+    moved = relocation(cluster(3, 1), {2: Place(1, "n3", "n3:1")})
+    assert moved is not None
+    listed, silent = ["n3:1", "n4:1"], {3: 20.0}
+    assert eviction(moved.membership, listed, silent) is None
+    old = settled(moved.membership, silent)
+    assert eviction(old, listed, {3: 9.0}) is None
+    step = eviction(old, listed, silent)
+    assert step is not None
+    assert (step.membership.voters, step.membership.learners) == ((1, 2, 4), ())
+
+
 def test_an_old_image_of_an_empty_directory_does_not_return_under_its_identity() -> None:
     known = Member(7, "a", "a:1", b"a" * 16)
     answers = {"b:1": Answer("b", b"b" * 16, 5, begun=True, members=(known,), seeds=SEEDS)}
