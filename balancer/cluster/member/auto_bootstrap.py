@@ -154,7 +154,8 @@ class MovedBootstrap(AutoBootstrap):
         self._former = former
         self._members = members
         self._is_renewed = True  # this process has drawn the uuid in `own`
-        self._is_confirmed = former.name == own.origin.name and [each.uuid for each in members] == [former.uuid]
+        self._is_confirmed = False
+        self._was_alone = former.name == own.origin.name and [each.uuid for each in members] == [former.uuid]
         self._ask = self._ask_own_cluster
 
     def answer(self, question: Ask) -> Answer:
@@ -183,7 +184,8 @@ class MovedBootstrap(AutoBootstrap):
         return sorted(address for address, each in self._present().items() if each.begun and not each.follows_moves)
 
     async def _decide(self) -> Decision:
-        if self._is_confirmed:
+        is_only_one = self._was_alone and not any(answer.begun for answer in self._answers.values())
+        if self._is_confirmed or (is_only_one and self._listened >= LISTEN_FOR):
             return Begin(confirmed(self._former, self.own.origin.name, self.own.address))
         return await super()._decide()
 

@@ -147,6 +147,7 @@ class RunningMember:
         self._disk: Disk = OsDisk(settings.data_dir)
         self._rng: Random = SystemRandom()
         self._peer_socket = peer
+        self._is_pinned = peer.getsockname()[0] not in ("0.0.0.0", "::")
         self._peers: Peers | None = None
         self._tls: PeerTls | None = None
         self._ca_keys: tuple[CaKey, ...] = ()
@@ -329,6 +330,7 @@ class RunningMember:
             engine=self._settings.engine,
             moves=origin.moves,
             has_moved_data=self._former is not None and not cluster_id,
+            is_pinned=self._is_pinned,
         )
 
     def _listed(self) -> tuple[Listed, ...]:
@@ -354,6 +356,7 @@ class RunningMember:
         if begin is None:
             return None
         if self._former is not None and begin.origin.uuid == self._former.uuid:  # its move is confirmed
+            self._is_new = False  # a leader that it could not reach may have replaced it in the meantime
             await first.begin(begin)
             return begin.origin, *self._open_log()
         begin = Begin(msgspec.structs.replace(begin.origin, engine=self._settings.engine))

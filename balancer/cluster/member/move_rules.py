@@ -9,8 +9,8 @@ No member can tell a moved disk from a copy whose original is cut off. So there 
   member then keeps its identity, and counts the move in its origin. The others refuse that identity with a lower count
   as soon as they meet the higher one (peers/peers.py), and the next leader writes it into the log.
 
-Invariant: an identity runs at a new address only after a confirmation, unless it is its cluster's only member and has a
-fixed name. Until a confirmation or an admission, the data directory is not changed.
+Invariant: an identity runs at a new address only after a confirmation, unless it is its cluster's only member, has a
+fixed name, and no member of that cluster answers. Until a confirmation or an admission, its directory is not changed.
 
 A process that was left behind in either way is *superseded*. It learns that from the log, and joins as a new member.
 """

@@ -91,6 +91,7 @@ class Hello(msgspec.Struct, frozen=True, array_like=True, tag="hello"):
     moves: Number = 0
     has_moved_data: bool = False
     time: Moment = Moment()
+    is_pinned: bool = False
 
 
 class Proof(msgspec.Struct, frozen=True, array_like=True, tag="proof"):
@@ -117,6 +118,7 @@ class PeerIdentity(msgspec.Struct, frozen=True):
     comes from the member's own configuration. Peers use this address if they do not know the member yet. `newest_kind`
     is the highest `EntryKind` that the program of the member can apply. `engine` names its consensus engine.
     `moves` counts its confirmed moves. With `has_moved_data`, it belongs to no cluster, but its directory is not empty.
+    `is_pinned` means that it listens on one IP address, so a copy of its machine cannot start at another one.
     """
 
     cluster_id: int
@@ -129,6 +131,7 @@ class PeerIdentity(msgspec.Struct, frozen=True):
     moves: int = 0
     has_moved_data: bool = False
     time: Moment = Moment()  # at which its handshake began
+    is_pinned: bool = False
 
 
 class Channel(msgspec.Struct, frozen=True):
@@ -262,6 +265,7 @@ class Handshake(msgspec.Struct):
                 moves=own.moves,
                 has_moved_data=own.has_moved_data,
                 time=own.time,
+                is_pinned=own.is_pinned,
             )
         )
         return frame_bytes(self._hello, None)
@@ -278,6 +282,7 @@ class Handshake(msgspec.Struct):
             moves=hello.moves,
             has_moved_data=hello.has_moved_data,
             time=hello.time,
+            is_pinned=hello.is_pinned,
         )
         if hello.version < OLDEST or hello.oldest > VERSION:
             raise HelloError(

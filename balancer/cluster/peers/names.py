@@ -3,7 +3,8 @@
 A name may have IPv6 and IPv4 addresses, of which a firewall passes one. And after a pod has moved, DNS caches keep its
 old address for a while. So all addresses of the name are tried, and last the one at which the member was seen.
 
-Invariant: a wrong address costs only time, because the handshake shows who answers.
+Invariant: only a pinned member (hello.py) is dialed where it was seen. The copy of a virtual machine keeps the host
+name and the identity of its original. It cannot vote as long as nobody dials it.
 """
 
 import asyncio

@@ -122,7 +122,7 @@ class Peers:
         self._listener: PeerListener | None = None
         self._closing: set[asyncio.Task[None]] = set()
         self._closed = False
-        self.seen_at: dict[str, str] = {}  # the last IP address of each member with a host name, by its address
+        self.seen_at: dict[str, str] = {}  # the last IP address of each pinned member, by its address; see names.py
         self._dialing = Dialing(
             handshake=lambda member: self._handshake("link", member),
             limits=self._limits,
@@ -363,7 +363,8 @@ class Peers:
             if peer.address:
                 self._connected[node_id] = Member(node_id, peer.name, peer.address, peer.uuid)
             if link := self._links.get(node_id):
-                if self._listener is not None and is_name(link.member.address.rpartition(":")[0].strip("[]")):
+                host = link.member.address.rpartition(":")[0].strip("[]")
+                if self._listener is not None and peer.is_pinned and is_name(host):
                     self.seen_at[link.member.address] = self._listener.ip_of(node_id)
                 link.hurry()
         self._relink()

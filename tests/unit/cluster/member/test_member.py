@@ -15,7 +15,7 @@ from structlog.testing import capture_logs
 from balancer.cluster.engine.refusals import RestoreError, SafetyBrokenError
 from balancer.cluster.member import auto_bootstrap, member
 from balancer.cluster.member.bootstrap import load_origin, save_origin
-from balancer.cluster.member.bootstrap_rules import Begin, Origin
+from balancer.cluster.member.bootstrap_rules import Begin, Origin, Wait
 from balancer.cluster.member.member import MemberSettings, RunningMember
 from balancer.cluster.member.replica import Replica
 from balancer.cluster.storage.disk import Disk, OsDisk
@@ -91,16 +91,17 @@ class Machines:
         self._folder = folder
         self._ports = dict(zip(names, free_ports(len(names)), strict=True))
 
-    def member(self, name: str, data_dir: str, *listed: str) -> RunningMember:
+    def member(self, name: str, data_dir: str, *listed: str, at: str = "") -> RunningMember:
         addresses = {each: f"127.0.0.1:{port}" for each, port in self._ports.items()}
         seeds = tuple(addresses[each] for each in listed)
-        own = {name: addresses[name]}
+        own = {name: addresses[at or name]}
         settings = MemberSettings(name=name, members=own, data_dir=str(self._folder / data_dir), seeds=seeds)
-        return RunningMember(settings, create_server(("127.0.0.1", self._ports[name])), create_server(("127.0.0.1", 0)))
+        peer = create_server(("127.0.0.1", self._ports[at or name]))
+        return RunningMember(settings, peer, create_server(("127.0.0.1", 0)))
 
     @asynccontextmanager
-    async def running(self, name: str, data_dir: str, *listed: str) -> AsyncIterator[RunningMember]:
-        started, stop = self.member(name, data_dir, *listed), asyncio.Event()
+    async def running(self, name: str, data_dir: str, *listed: str, at: str = "") -> AsyncIterator[RunningMember]:
+        started, stop = self.member(name, data_dir, *listed, at=at), asyncio.Event()
         run = asyncio.ensure_future(started.run(stop))
         try:
             yield started
@@ -157,6 +158,23 @@ def test_a_confirmed_move_keeps_the_identity_and_the_log_records_the_address(mac
 
     before = load_origin(OsDisk(str(machines._folder / "moved")))
     assert before is not None
+    asyncio.run(scenario())
+
+
+def test_the_only_member_moves_by_itself_unless_its_original_runs(machines: Machines, tmp_path: Path) -> None:
+    async def scenario() -> None:
+        shutil.copytree(tmp_path / "moved", tmp_path / "copy")
+        async with machines.running("old", "old", "old") as old:
+            await until(lambda: old.autopilot, PATIENCE)
+            with patch.object(auto_bootstrap, "LISTEN_FOR", PATIENCE):
+                async with machines.running("old", "copy", "old", at="new") as moved:
+                    await until(lambda: moved.bootstrap and "for the leader" in moved.bootstrap.waits_for, PATIENCE)
+                    with patch.object(auto_bootstrap, "LISTEN_FOR", 0.0):
+                        assert moved.bootstrap is not None
+                        assert isinstance(await moved.bootstrap._decide(), Wait)
+        async with machines.running("old", "moved", "old", at="new") as moved:
+            await until(lambda: moved.autopilot, PATIENCE)
+
     asyncio.run(scenario())
 
 

@@ -334,7 +334,7 @@ def test_members_with_paxos_accept_each_other() -> None:
 
 def test_a_member_that_names_no_engine_runs_raft() -> None:
     (hello,) = payloads(caller(secret=b"").begin())
-    *released, engine, _moves, _has_moved_data, _time = msgspec.msgpack.decode(hello)
+    *released, engine, _moves, _has_moved_data, _time, _is_pinned = msgspec.msgpack.decode(hello)
     assert engine == "raft"
     raft, paxos = callee(secret=b""), callee(other(N2, engine="paxos"), secret=b"")
     for each in (raft, paxos):

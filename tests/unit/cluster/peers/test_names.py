@@ -58,12 +58,26 @@ def test_a_silent_address_of_a_name_is_skipped(dns: Dns) -> None:
 def test_a_member_is_dialed_where_it_was_seen_while_dns_is_outdated(dns: Dns, cached: tuple[str, ...]) -> None:
     async def test() -> None:
         one, two = Site(1), Site(2)
+        two.peers.become(replace(two.peers.identity, is_pinned=True))
         two.knows(one)
         one.knows(by_name(two))
         await one.until(lambda: one.peers.up(2))
         await part(one, two)
 
     dns(*cached)
+    run(test, "asyncio")
+
+
+def test_a_copy_that_has_kept_the_host_name_is_not_dialed_while_the_original_is_silent(dns: Dns) -> None:
+    async def test() -> None:
+        one, copy = Site(1), Site(2)
+        one.knows(by_name(copy))
+        copy.knows(one)
+        await one.until(lambda: one.peers.newest_kind(2) is not None)
+        assert not one.peers.seen_at
+        await part(one, copy)
+
+    dns(SILENT)
     run(test, "asyncio")
 
 
