@@ -96,12 +96,13 @@ class FunctionProcess:
     def _spawn(self, control: int, listener: int) -> None:
         interpreter = self._function.interpreter
         python = python_process.interpreter() if interpreter is None else [interpreter, "-I"]
+        user, _, starter = os.getresuid()
         lifeline, our_end = os.pipe()
         self._opened.callback(os.close, lifeline)
         self._opened.callback(os.close, our_end)
         self._process = subprocess.Popen(
             [*python, _RUNNER, str(control), str(listener)],
-            env=python_process.environ_of(os.getuid(), starter=os.getresuid()[2]),
+            env=python_process.environ_of(user, starter=starter),
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
