@@ -213,9 +213,10 @@ class FloatingAddress:
         sight = self._sight
         self._news.set()
         self._news = asyncio.Event()
-        if sight.own.holds != self._logged.holds:
-            event = events.FLOATING_TAKEN if sight.own.holds else events.FLOATING_RELEASED
-            log.info(event, address=self._settings.addresses[0])
+        if sight.own.holds and not self._logged.holds:
+            log.info(events.FLOATING_TAKEN, address=self._settings.addresses[0])
+        elif self._logged.holds and not sight.own.holds:
+            log.info(events.FLOATING_RELEASED, address=self._settings.addresses[0])
         self._logged = sight.own
         began = {kind: since for kind, (_, since) in self._problems.items()}
         found = problems_of(sight, self._settings)

@@ -106,10 +106,10 @@ class RestrictionRequests(Part):
         outcome = await self._operator.decide(decision, everywhere=order.everywhere, author=author_of(request))
         self._publish()
         if not outcome.everywhere:  # the cluster's part logs the others
-            log.info(
-                events.RESTRICTION_ENDED if order.end else events.RESTRICTION_BEGAN,
-                decision=f"the {order.kind} of {name}",
-            )
+            if order.end:
+                log.info(events.RESTRICTION_ENDED, decision=f"the {order.kind} of {name}")
+            else:
+                log.info(events.RESTRICTION_BEGAN, decision=f"the {order.kind} of {name}")
         await self._workers.until_responsive()  # a worker reads its messages in order
         notes = _passing_clients(name, self._generation()) if order.kind == "block" and not order.end else []
         return json_response(_decided(decision, outcome.everywhere, outcome.notes + notes))

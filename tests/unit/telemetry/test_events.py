@@ -62,7 +62,15 @@ def breaches(source: str) -> list[str]:
 
 def test_log_calls_use_only_events_and_fields_of_the_table() -> None:
     sources = {path.relative_to(PROJECT).as_posix(): path.read_text(encoding="utf-8") for path in SOURCES}
+    del sources["balancer/daemon/saved_state/cache_file.py"]  # its users name the events; the next test has them
     assert [(path, breach) for path, source in sources.items() for breach in breaches(source)] == []
+
+
+def test_the_events_of_each_cache_file_have_its_fields() -> None:
+    calls = [call for path in SOURCES for call in re.findall(r"= CacheFile\(\s*(.*)", path.read_text(encoding="utf-8"))]
+    named = [re.findall(r"\bevents\.(\w+)", call) for call in calls]
+    assert {len(names) for names in named} == {2}
+    assert [name for names in named for name in names if {"path", "error"} - {*EVENTS[CONSTANTS[name]].fields}] == []
 
 
 @pytest.mark.parametrize(
