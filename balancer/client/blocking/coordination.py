@@ -171,6 +171,7 @@ class Coordination:
     delete_prefix = _blocking(AsyncCoordination.delete_prefix)
     txn = _blocking(AsyncCoordination.txn)
     compact = _blocking(AsyncCoordination.compact)
+    time_to_live = _blocking(AsyncCoordination.time_to_live)
 
     members = _blocking(AsyncCoordination.members)
     sync = _blocking(AsyncCoordination.sync)
