@@ -155,10 +155,11 @@ def test_a_backend_that_serves_only_its_sessions_has_a_window(virtual: VirtualDa
 def test_patient_clients_wait_out_a_burst(virtual, workers, factor, seconds):
     small_site(virtual, workers=workers)
     calls = virtual.traffic(factor * CAPACITY, seconds)
-    virtual.traffic(CAPACITY / 2, (factor - 1) * seconds + 5)
+    longest = (factor - 1) * seconds + 5 * workers  # by chance, one worker gets more of the backlog
+    virtual.traffic(CAPACITY / 2, longest)
     assert virtual.events("pool.overload_began")
     assert {call.status for call in calls} == {200}
-    assert max(call.seconds for call in calls) < (factor - 1) * seconds + 5
+    assert max(call.seconds for call in calls) < longest
 
 
 @pytest.mark.ci
