@@ -140,7 +140,7 @@ class Reloader:
         change = Change(Cause.DRY_RUN if dry_run else Cause.RELOAD, discard_live, edit)
         if sources is None:
             return await self._request(change)
-        return await asyncio.shield(self._tasks.start(self._reload(change, sources)))
+        return await self._result_of(self._tasks.start(self._reload(change, sources)))
 
     async def compare(self) -> ReloadResult:
         """Like a dry run that waits for nothing but the file."""
@@ -151,7 +151,12 @@ class Reloader:
         task = self._requested.get(change)
         if task is None:
             task = self._requested[change] = self._tasks.start(self._reload(change, None))
-        return await asyncio.shield(task)
+        return await self._result_of(task)
+
+    async def _result_of(self, reload: asyncio.Task[ReloadResult]) -> ReloadResult:
+        """A caller that is cancelled does not end the reload, and a reload that a stop ends cancels no caller."""
+        await asyncio.wait([reload])
+        return self._stopping() if reload.cancelled() else reload.result()
 
     async def file_on_disk(self) -> Config:
         """Return what a restart would read. If that cannot be used, return the file as it was last loaded."""

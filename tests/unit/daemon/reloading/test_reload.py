@@ -594,8 +594,7 @@ def test_a_stopping_daemon_ends_the_running_reload_and_starts_no_other() -> None
         it.reloader.close()
         assert it.loader.closed
         for task in (running, waiting):
-            with pytest.raises(asyncio.CancelledError):
-                await task
+            assert (await task).problems == ["the daemon is stopping"]
         assert it.diary == []
         assert (await it.reloader.reapply()).problems == ["the daemon is stopping"]
 
