@@ -45,6 +45,7 @@ class Discovery(Source):
         self._prefixes: dict[str, str] = {}  # by pool
         # The registrations of each pool. If a prefix changes, the old registrations stay until the new keys are read.
         self._known: dict[str, Registrations] = {}
+        self._read_ahead: dict[str, Registrations] = {}  # by the last `prepare`, for the pools with a new prefix
         self._followed: dict[tuple[str, str], asyncio.Task[None]] = {}  # the running tasks, by pool and prefix
         self._saved = b""
         self._saving: asyncio.TimerHandle | None = None
@@ -65,13 +66,14 @@ class Discovery(Source):
             return {pool: unknown for pool, prefix in new.items() if not self._knows(pool, prefix)}
         if new:
             self._link.allow_reading([*self._prefixes.values(), *new.values()])
-        listings = await asyncio.gather(*map(self._listing, new.values()))
+        self._read_ahead = {}
+        listings = await asyncio.gather(*(self._listing(pool, prefix) for pool, prefix in new.items()))
         return dict(zip(new, listings, strict=True))
 
     def _knows(self, pool: str, prefix: str) -> bool:
         return pool in self._known and self._known[pool].prefix == prefix
 
-    async def _listing(self, prefix: str) -> Listing:
+    async def _listing(self, pool: str, prefix: str) -> Listing:
         try:
             async with asyncio.timeout(FIRST_READ):
                 answer = await self._link.client.get_prefix(prefix)
@@ -79,7 +81,7 @@ class Discovery(Source):
             return Listing(problem=f"the cluster has not answered within {FIRST_READ:g} s")
         except CoordinationError as error:
             return Listing(problem=f"the keys below {prefix} cannot be read: {error}")
-        known = Registrations(prefix)
+        known = self._read_ahead[pool] = Registrations(prefix)
         known.replace(answer.kvs)
         how = " with a credential" if any(kv.value == UNVOUCHED for kv in answer.kvs) else ""
         return Listing(known.backends, "" if known.backends else f"no backend is registered{how} below {prefix}")
@@ -91,8 +93,10 @@ class Discovery(Source):
         if prefixes != self._prefixes or prefixes.keys() != self._known.keys():
             self._prefixes = prefixes
             self._link.allow_reading(prefixes.values())
-            known = self._known
+            ahead = {pool: each for pool, each in self._read_ahead.items() if each.prefix == prefixes.get(pool)}
+            known, self._read_ahead = self._known | ahead, {}
             self._known = {pool: known[pool] if pool in known else Registrations(prefixes[pool]) for pool in prefixes}
+            self._save(ahead)  # an upgrade may follow at once
             for gone in self._followed.keys() - prefixes.items():
                 self._followed.pop(gone).cancel()
             self._pools_changed.set()
