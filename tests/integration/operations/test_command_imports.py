@@ -63,7 +63,7 @@ def modules_of(command: str, folder: Path) -> set[str]:
         ("drain origins 127.0.0.1:9", (*FOR_ADMIN, COMPILED), 40),
         ("check", (*NEVER, "importlib.metadata", "zipfile"), 220),
         ("cluster kv get --prefix /none", (*NEVER, *CHECKING, "balancer.cli.job.job"), 60),
-        ("cluster lock name -- true", (*NEVER, *CHECKING), 95),
+        ("cluster lock name -- true", (*NEVER, *CHECKING), 91),
     ],
     ids=["help", "version", "status", "reload", "drain", "check", "kv get", "lock"],
 )
