@@ -27,6 +27,7 @@ def test_the_period_of_the_reader_counts(url: str) -> None:
             await Once(client, "renewed", 600).mark(grant)
             while await Once(client, "renewed", 1).is_done():
                 await asyncio.sleep(0.02)
+            assert await Once(client, "renewed", 600).is_done()
 
     asyncio.run(scenario())
 
